@@ -59,7 +59,6 @@ func (s *State) Commit(plan Plan) (dropped []Dropped, err error) {
 	s.rollbackAll()
 	isStale := plan.state != s || plan.Version != s.changeCount
 	s.commitReleases(&plan)
-	restoreWaitingMembers := s.commitMembersInTurn(&plan)
 	for _, b := range plan.Bind {
 		if err := s.commitPlacement(b, &plan); err != nil {
 			dropped = append(dropped, Dropped{b, err})
@@ -67,7 +66,6 @@ func (s *State) Commit(plan Plan) (dropped []Dropped, err error) {
 	}
 
 	dropped = s.unbindIncompleteGangs(&plan, dropped)
-	restoreWaitingMembers()
 	if isStale && len(plan.Nominate)+len(plan.Evict) > 0 {
 		dropped = append(dropped, s.dropUnusableNominations(&plan)...)
 	}
@@ -155,11 +153,10 @@ func (s *State) tryNominations(plan *Plan) map[PodRef]error {
 		nominees = append(nominees, p)
 	}
 
-	canUse := s.newNominationCheck()
 	for _, p := range slices.Backward(nominees) { // the earlier ones had the first choice
 		if key := gangKeyOf(p); key != "" && s.lacksReservations(key) {
 			failed[podRefOf(p)] = ErrGang
-		} else if !canUse(p) {
+		} else if !s.canUseNomination(p, true) {
 			failed[podRefOf(p)] = ErrNoRoom
 			s.assumeNotNominated(p)
 		}
@@ -228,7 +225,7 @@ func (s *State) Fits(ref PodRef) bool {
 
 	// A later preemptor that can start beside the pod has reserved the room of its victims, and not the pod's.
 	if !p.Terminating {
-		isInTheWay := func(o *engine.Pod) bool { return !s.canUseNomination(o) }
+		isInTheWay := func(o *engine.Pod) bool { return !s.canUseNomination(o, true) }
 		for _, o := range slices.DeleteFunc(slices.Clone(s.eng.NomineesOn(p.Node)), isInTheWay) {
 			s.assumeNotNominated(o)
 		}

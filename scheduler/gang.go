@@ -26,8 +26,11 @@ type Gang struct {
 	Required bool
 }
 
-// maxGangDomains is how many domains of one topology are tried for a gang.
-const maxGangDomains = 64
+// How many domains of one topology are tried: the tightest for Within, and the roomiest for an affinity among members.
+const (
+	maxGangDomains   = 64
+	maxAnchorDomains = 8
+)
 
 // othersWait is the diagnosis of a member that has room, while its gang waits for victims.
 const othersWait = "whose others wait for room"
@@ -226,61 +229,19 @@ func (s *sharedState) planGang(plan *Plan, key string, asked []*engine.Pod, opts
 		}
 	}()
 
-	if s.waitsForOthersVictims(g, asked) {
-		refuse(asked, s.gangDiagnosis(key, othersWait))
+	if s.waitsForOthersVictims(g, asked) && s.planWaitingMembers(plan, g, asked, opts) {
 		return
 	}
-	if s.missingMembers(g) > 0 || slices.ContainsFunc(asked, s.isAffectedFromAfar) {
+	if s.missingMembers(g) > 0 || s.eng.NomineesOfGang[key] > 0 && slices.ContainsFunc(asked, countsOnOthers) {
 		todo = s.pendingMembers(key)
 	}
 
 	if !s.placeGang(plan, g, s.orderMembers(todo), opts) {
-		why := s.explainUnfitGang(g, todo)
-		if holder := s.findReservationAgainst(todo); holder != "" {
-			why += "; room is reserved for a preemptor, such as " + holder
-		}
+		why := s.explainUnfitGang(plan, g, todo, opts)
 		s.evictUnfitGang(plan, g, opts)
 		s.planGangRelease(plan, key)
 		refuse(todo, s.gangDiagnosis(key, why))
 	}
-}
-
-func (s *sharedState) isAffectedFromAfar(p *engine.Pod) bool {
-	return s.eng.IsAffectedFromAfar(p.Template)
-}
-
-// waitsForOthersVictims reports whether the asked members have their reserved room, but too many others still lack
-// theirs. Each of those is woken when its victims are gone, when it fits elsewhere, and after NominateFor.
-func (s *sharedState) waitsForOthersVictims(g *Gang, asked []*engine.Pod) bool {
-	hasVictims := func(p *engine.Pod) bool {
-		return s.isNominated(p) && s.eng.Node(p.Nominated).HasLeavingPods(p.Spec.Priority) && !s.hasReservedRoom(p)
-	}
-	lacksRoom := func(p *engine.Pod) bool { return !s.isNominated(p) || !s.hasReservedRoom(p) }
-	if s.missingMembers(g) == 0 || s.lacksReservations(g.Key()) || slices.ContainsFunc(asked, lacksRoom) {
-		return false
-	}
-
-	pending := s.gangMembers[g.Key()].pending
-	spare := len(pending) - s.missingMembers(g)
-	for p := range pending {
-		spare -= int(engine.BoolToInt(hasVictims(p)))
-		if spare < 0 {
-			return true
-		}
-	}
-	return false
-}
-
-// hasReservedRoom reports whether a nominated member fits on its node now, apart from the constraints that the other
-// members may help to meet.
-func (s *sharedState) hasReservedRoom(p *engine.Pod) bool {
-	n := s.eng.Node(p.Nominated)
-	if !n.Known {
-		return false
-	}
-
-	filter := Filter(s.eng.FilterNodeForPod(p, n).Filter)
-	return filter == "" || filter == FilterSpread || filter == FilterAffinity
 }
 
 // evictUnfitGang evicts a gang that runs in part and cannot be completed, since it only blocks other pods.
@@ -297,41 +258,32 @@ func (s *sharedState) evictUnfitGang(plan *Plan, g *Gang, opts PlanOptions) {
 	}
 }
 
-// explainUnfitGang is for a gang that has enough pods and could not be placed.
-func (s *sharedState) explainUnfitGang(g *Gang, todo []*engine.Pod) string {
+// explainUnfitGang is for a gang that has enough pods and could not be placed. It names a member that finds no node
+// beside the others, even outside the gang's domains, with that member's own diagnosis.
+func (s *sharedState) explainUnfitGang(plan *Plan, g *Gang, todo []*engine.Pod, opts PlanOptions) string {
+	why := "that has no room together"
 	switch {
 	case g.Required && !slices.ContainsFunc(g.Within, s.anyNodeHasLabel):
 		return "that needs nodes with the label " + strings.Join(g.Within, " or ")
 	case len(g.Within) > 0 && len(s.gangDomains(g.Within[0], todo[:1])) == maxGangDomains:
-		return fmt.Sprintf("that has no room together in the %d tightest domains", maxGangDomains)
-	}
-	return "that has no room together"
-}
-
-// findReservationAgainst returns the key of a pod outside the gang that has reserved room which the first of the
-// members could use, or "".
-func (s *sharedState) findReservationAgainst(members []*engine.Pod) string {
-	if len(s.eng.NominatedPods) == 0 {
-		return ""
+		why += fmt.Sprintf(" in the %d tightest domains", maxGangDomains)
+	case g.Required:
+		why += " in one " + g.Within[len(g.Within)-1]
 	}
 
+	if g.Required {
+		opts.Preempt = ""
+	}
 	defer s.rollbackTo(s.savepoint())
-	for i, p := range members {
-		s.clearNominations(p, i == 0)
+	attempt := gangAttempt{todo: todo, mayWait: true, opts: opts}
+	s.planMembers(plan, &attempt)
+	if len(attempt.failed) == 0 {
+		return why
 	}
 
-	if holder := s.eng.FindQuotaHolder(members[0]); holder != nil && s.eng.ExceededQuotaFor(members[0]) != "" {
-		return podRefOf(holder).String()
-	}
-
-	var holders []string
-	for r := range s.diagnoseTemplate(members[0].Template).Refused {
-		if r.Filter == FilterReserved {
-			holders = append(holders, r.Detail)
-		}
-	}
-	slices.Sort(holders)
-	return cmp.Or(holders...)
+	// A member that lacks its partner only repeats the partner's failure.
+	member, _ := engine.FindAnchor(attempt.failed[0], attempt.failed)
+	return fmt.Sprintf("%s (%s: %s)", why, podRefOf(member), attempt.Unplaced[podRefOf(member)])
 }
 
 func (s *sharedState) anyNodeHasLabel(key string) bool {
@@ -359,7 +311,13 @@ func (s *sharedState) placeGang(plan *Plan, g *Gang, todo []*engine.Pod, opts Pl
 		return true
 	}
 	if !g.Required {
-		return s.placeAtLeast(plan, todo, nil, max(s.missingMembers(g), 1), opts)
+		// Members that count on each other take free room together. One alone could lead the rest to new victims.
+		isTied := slices.ContainsFunc(todo, countsOnOthers)
+		mayWait := opts.Preempt != "" || s.eng.NomineesOfGang[g.Key()] > 0
+		if isTied && mayWait && s.placeAtLeast(plan, gangAttempt{todo: todo, minPods: len(todo)}) {
+			return true
+		}
+		return s.placeAtLeast(plan, gangAttempt{todo: todo, minPods: 1, mayWait: true, stays: isTied, opts: opts})
 	}
 
 	// As for a single pod, room that is reserved for lower priorities is the last resort.
@@ -375,7 +333,7 @@ func (s *sharedState) placeInTightestDomain(
 ) bool {
 	place := func(label string, minPods int) bool {
 		return slices.ContainsFunc(listDomains(label, todo[:minPods]), func(nodes []*engine.Node) bool {
-			return s.placeAtLeast(plan, todo, nodes, minPods, PlanOptions{})
+			return s.placeAtLeast(plan, gangAttempt{todo: todo, minPods: minPods, nodes: nodes})
 		})
 	}
 
@@ -409,119 +367,6 @@ func (s *sharedState) gangDomains(label string, todo []*engine.Pod) [][]*engine.
 		}
 	}
 
-	return s.eng.CandidateDomains(label, wanted, among, maxGangDomains)
-}
-
-// placeAtLeast places as many pods as possible on the given nodes (nil: any node). If these are fewer than minPods,
-// counting those that wait for victims, it rolls back and returns false.
-func (s *sharedState) placeAtLeast(
-	plan *Plan, todo []*engine.Pod, nodes []*engine.Node, minPods int, opts PlanOptions,
-) bool {
-	savepoint := s.savepoint()
-	part, reserved, waiting := s.planMembers(plan, todo, nodes, opts, false)
-
-	// A member that moves to free room may cost the next ones their reservations. That is worth neither new victims
-	// nor the gang's minimum.
-	placed := len(part.Bind) + len(waiting)
-	if nodes == nil && len(part.Release) > 0 && (len(part.Evict) > 0 || placed < minPods) {
-		s.rollbackTo(savepoint)
-		part, reserved, waiting = s.planMembers(plan, todo, nil, opts, true)
-		if len(part.Evict) > 0 || len(part.Bind)+len(waiting) < placed {
-			s.rollbackTo(savepoint)
-			part, reserved, waiting = s.planMembers(plan, todo, nil, opts, false)
-		}
-	}
-
-	// A member may have preempted another one.
-	minPods = max(minPods, s.missingMembers(s.gangs[gangKeyOf(todo[0])]))
-	if len(part.Bind)+len(waiting) < minPods {
-		s.rollbackTo(savepoint)
-		return false
-	}
-
-	for _, b := range waiting {
-		s.assumeOnlyNominated(b)
-	}
-
-	// If the gang needs one member that must wait for victims, all wait.
-	if len(part.Nominate) > 0 || len(part.Bind) < minPods || len(waiting) > 0 && !s.canStartAhead(part.Bind, todo) {
-		for _, b := range part.Bind {
-			s.assumeOnlyNominated(b)
-			part.Unplaced[b.Pod] = s.gangDiagnosis(gangKeyOf(todo[0]), othersWait)
-			if !reserved[b] { // renewing it would be a change, which wakes the gang again
-				part.Nominate = append(part.Nominate, b)
-			}
-		}
-		part.Bind, part.Volumes = nil, nil
-	}
-
-	plan.Bind, plan.Volumes = append(plan.Bind, part.Bind...), append(plan.Volumes, part.Volumes...)
-	plan.Nominate, plan.Release = append(plan.Nominate, part.Nominate...), append(plan.Release, part.Release...)
-	plan.Evict = append(plan.Evict, part.Evict...)
-	maps.Copy(plan.Unplaced, part.Unplaced)
-	return true
-}
-
-// planMembers plans each member beside the earlier ones. It also returns the reservations that were usable, and the
-// members that wait for victims, which it assumes to have started. With stay, a member that has a usable reservation
-// is placed on no other node.
-func (s *sharedState) planMembers(
-	plan *Plan, todo []*engine.Pod, nodes []*engine.Node, opts PlanOptions, stay bool,
-) (part Plan, reserved map[Placement]bool, waiting []Placement) {
-	part = Plan{Unplaced: map[PodRef]Diagnosis{}, now: plan.now, reservedVolumes: plan.reservedVolumes}
-	reserved = map[Placement]bool{}
-	s.assumeMembersInTurn(todo)
-	for _, p := range todo {
-		s.releaseIfUnusable(&part, p)
-		reserved[nominationOf(p)] = s.isNominated(p)
-
-		if stay && s.isNominated(p) {
-			s.planOnNominatedNode(&part, p, opts)
-		} else {
-			s.planPod(&part, p, nodes, opts)
-		}
-		if nodes == nil && s.isNominated(p) {
-			waiting = append(waiting, nominationOf(p))
-			s.assumeStarted(p) // the next members must fit beside it
-		}
-	}
-	return part, reserved, waiting
-}
-
-// planOnNominatedNode is planPod for a member that waits for its node, even if it fits on another.
-func (s *sharedState) planOnNominatedNode(plan *Plan, p *engine.Pod, opts PlanOptions) {
-	s.planPod(plan, p, []*engine.Node{s.eng.Node(p.Nominated)}, opts)
-	if why := plan.Unplaced[podRefOf(p)]; why.Feasible > 0 { // the Queue would retry it after each backoff
-		waits := s.gangDiagnosis(gangKeyOf(p), othersWait)
-		waits.retryAt = why.retryAt
-		plan.Unplaced[podRefOf(p)] = waits
-	}
-}
-
-// canStartAhead reports whether each placed member fits beside the earlier ones alone, as Commit will check. Its spread
-// or affinity may have counted on a member that goes on waiting. Nor may it cost such a member its reservation.
-func (s *sharedState) canStartAhead(placed []Placement, members []*engine.Pod) bool {
-	canUse := s.newNominationCheck()
-	losesReservation := func(p *engine.Pod) bool { return s.isNominated(p) && !canUse(p) }
-	if len(placed) > 0 && slices.ContainsFunc(members, losesReservation) {
-		return false
-	}
-
-	defer s.rollbackTo(s.savepoint())
-	s.assumeMembersInTurn(members)
-	for _, b := range slices.Backward(placed) {
-		p, n := s.lookupPod(b.Pod), s.eng.Node(b.Node)
-		s.assumeWithdrawn(p, n, b.Device)
-		if !s.eng.FitsPlacement(p, n, b.Device) {
-			return false
-		}
-	}
-	return true
-}
-
-// assumeOnlyNominated turns a tentative placement into a nomination.
-func (s *sharedState) assumeOnlyNominated(b Placement) {
-	p, n := s.lookupPod(b.Pod), s.eng.Node(b.Node)
-	s.assumeWithdrawn(p, n, b.Device)
-	s.assumeNominated(p, n, b.Device)
+	domains := engine.CandidateDomains(s.eng.Nodes(), label, wanted, among)
+	return domains[:min(len(domains), maxGangDomains)]
 }

@@ -46,9 +46,9 @@ func TestGang(t *testing.T) {
 		{"a block where no rack does", Gang{Min: 5, Within: []string{"rack", "block"}}, 12, 12, []string{"r2"}, ""},
 		{"anywhere", Gang{Min: 5, Within: []string{"rack"}}, 24, 24, []string{"r0", "r1", "r2"}, ""},
 		{"at least the minimum", Gang{Min: 20}, 40, 28, []string{"r0", "r1", "r2"}, ""},
-		{"less than the minimum", Gang{Min: 29}, 40, 0, nil, "of a gang that has no room together"},
+		{"less than the minimum", Gang{Min: 29}, 40, 0, nil, "of a gang that has no room together (d/g-28: 0/14 nodes: 14 too little cpu)"},
 		{"required: a part of it in the tightest block", Gang{Min: 10, Within: []string{"rack", "block"}, Required: true}, 30, 12, []string{"r0", "r1"}, ""},
-		{"required: no domain", Gang{Min: 17, Within: []string{"rack", "block"}, Required: true}, 30, 0, nil, "of a gang that has no room together"},
+		{"required: no domain", Gang{Min: 17, Within: []string{"rack", "block"}, Required: true}, 28, 0, nil, "of a gang that has no room together in one block"},
 		{"too few pods yet", Gang{Min: 3}, 2, 0, nil, "of a gang with too few pods"},
 		{"nobody has made it", Gang{}, 2, 0, nil, "of a gang that is not there"},
 	} {

@@ -79,7 +79,7 @@ func (s *State) Plan(pods []PodRef, opts PlanOptions) Plan {
 
 	for _, p := range todo {
 		if key := gangKeyOf(p); key == "" {
-			s.releaseIfUnusable(&plan, p)
+			s.releaseIfUnusable(&plan, p, true)
 			s.planPod(&plan, p, nil, opts)
 		} else if members, isFirst := asked[key]; isFirst {
 			delete(asked, key)
@@ -139,11 +139,12 @@ func (s *sharedState) planBinding(plan *Plan, p *engine.Pod, n *engine.Node, dev
 func (s *sharedState) selectNode(
 	p *engine.Pod, nodes []*engine.Node,
 ) (n *engine.Node, device int32, holder *engine.Pod) {
-	isMemberWithRoom := nodes == nil && s.isNominated(p) && gangKeyOf(p) != ""
+	own := s.eng.Node(p.Nominated)
+	isMemberWithRoom := s.isNominated(p) && gangKeyOf(p) != "" && (nodes == nil || slices.Contains(nodes, own))
 	s.clearNominations(p, false)
 
 	// Members that wait for the rest of their gang could otherwise trade places in each plan.
-	if own := s.eng.Node(p.Nominated); isMemberWithRoom && own != nil && own.Known {
+	if isMemberWithRoom && own.Known {
 		n, _, _ = s.selectUnreservedNode(p, []*engine.Node{own})
 		if n != nil && s.eng.FitsPlacement(p, n, p.Device) {
 			return n, p.Device, nil

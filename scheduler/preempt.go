@@ -35,7 +35,7 @@ func (s *sharedState) planPreemption(
 	isOverdue := false
 	timeout := int64(s.cfg.NominateFor)
 	if s.isNominated(p) && s.eng.IsWaiting(p) {
-		if plan.now == 0 || p.AssignedAt == 0 || plan.now-p.AssignedAt < timeout {
+		if !s.isOverdue(p, plan.now) {
 			if p.AssignedAt != 0 {
 				why.retryAt = p.AssignedAt + timeout
 			}
@@ -81,6 +81,11 @@ func (s *sharedState) planPreemption(
 
 	why.preemption = mode
 	why.preemptsInTurn = why.state != nil && gangKeyOf(p) == "" && s.eng.SpreadsInTurn(p.Template)
+}
+
+// isOverdue reports whether a nominated pod has waited for NominateFor.
+func (s *sharedState) isOverdue(p *engine.Pod, now int64) bool {
+	return now != 0 && p.AssignedAt != 0 && now-p.AssignedAt >= int64(s.cfg.NominateFor)
 }
 
 // listAbandoned returns the nodes that a preemptor has left once it is nominated to next.

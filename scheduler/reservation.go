@@ -49,12 +49,12 @@ func (s *sharedState) doubtNode(name string) {
 }
 
 // reachOf returns the counters by which a pod, which may be nil, and the nominations on other nodes can affect each
-// other, apart from quotas. Gangs and volumes have no counters, so all stand in for them.
+// other, apart from quotas. Volumes have no counters, so all stand in for them.
 func (s *sharedState) reachOf(p *engine.Pod) engine.CounterMask {
 	switch {
-	case p == nil || p.Spec.Gang == "" && p.Node == "" && p.Nominated == "":
+	case p == nil || p.Node == "" && p.Nominated == "":
 		return 0
-	case p.Spec.Gang != "" || p.Spec.CompetesForVolumes():
+	case p.Spec.CompetesForVolumes():
 		return engine.AllCounters
 	default:
 		return s.eng.CountersOf(p.Template)
@@ -115,12 +115,11 @@ func (s *sharedState) listDoubted() []*engine.Pod {
 // must be empty. With onlyOwn it skips the nominations that came from the caller. As in kube-scheduler, such a
 // nomination counts until its pod is planned.
 func (s *sharedState) clearUnusable(onlyOwn bool) (unusable []*engine.Pod) {
-	canUse := s.newNominationCheck()
 	for _, p := range s.listDoubted() {
 		if onlyOwn && !p.HasPreempted {
 			continue
 		}
-		if !canUse(p) {
+		if !s.canUseNomination(p, true) {
 			s.assumeNotNominated(p)
 			unusable = append(unusable, p)
 			continue
@@ -137,50 +136,14 @@ func (s *sharedState) clearUnusable(onlyOwn bool) (unusable []*engine.Pod) {
 	return unusable
 }
 
-// newNominationCheck returns canUseNomination, except that a gang's member is checked beside the members
-// that start before it, on which its spread, affinity or volumes may depend. Each gang is tried once.
-func (s *sharedState) newNominationCheck() func(*engine.Pod) bool {
-	results := map[*engine.Pod]bool{}
-	return func(p *engine.Pod) bool {
-		key := gangKeyOf(p)
-		if key == "" || !s.eng.IsAffectedFromAfar(p.Template) {
-			return s.canUseNomination(p)
-		}
-		if canUse, isKnown := results[p]; isKnown {
-			return canUse
-		}
-
-		defer s.rollbackTo(s.savepoint())
-		members := s.orderMembers(s.pendingMembers(key))
-		s.assumeMembersInTurn(members)
-		for _, member := range members {
-			results[member] = s.isNominated(member) && s.canUseNomination(member)
-			if results[member] {
-				s.assumeStarted(member)
-			}
-		}
-		return results[p]
-	}
-}
-
-// canUseNomination reports whether a nominated pod can start on its node once the victims there are gone.
-func (s *sharedState) canUseNomination(p *engine.Pod) bool {
+// canUseNomination reports whether a nominated pod can start on its node once the victims there are gone. With
+// afterOthers, its spreads need only hold once the other preemptors have started. The spreads and the affinity of a
+// gang's member are then not checked at all: they depend on the order in which the gang starts.
+func (s *sharedState) canUseNomination(p *engine.Pod, afterOthers bool) bool {
 	defer s.rollbackTo(s.savepoint())
 	volumes, _ := s.findReservedVolumes(p)
 	s.assumeVolumes(volumes)
-
-	// A gang starts at once, so a member cannot wait for its turn.
-	return s.eng.CanUseNomination(p, gangKeyOf(p) == "")
-}
-
-// assumeMembersInTurn lets each member of a gang see only the members before it, as when they were nominated. The later
-// ones keep their room.
-func (s *sharedState) assumeMembersInTurn(members []*engine.Pod) {
-	for _, p := range members {
-		if s.isNominated(p) && p.ReachesOtherNodes() {
-			s.assumeHoldsOnlyRoom(p)
-		}
-	}
+	return s.eng.CanUseNomination(p, afterOthers)
 }
 
 // assumeStarted turns a usable nomination into a placement. Unlike a nomination, that counts on all nodes of its
@@ -234,8 +197,8 @@ func (s *sharedState) planReleases(plan *Plan, opts PlanOptions) {
 }
 
 // releaseIfUnusable is for a pod whose turn has come. An earlier pod of the plan may have taken its room.
-func (s *sharedState) releaseIfUnusable(plan *Plan, p *engine.Pod) {
-	if s.isNominated(p) && !s.canUseNomination(p) {
+func (s *sharedState) releaseIfUnusable(plan *Plan, p *engine.Pod, afterOthers bool) {
+	if s.isNominated(p) && !s.canUseNomination(p, afterOthers) {
 		s.planRelease(plan, p)
 	}
 }
@@ -264,52 +227,6 @@ func (s *State) commitReleases(plan *Plan) {
 		s.rebindPod(p, "")
 		if _, wasTried := plan.Unplaced[r.Pod]; !wasTried {
 			s.released[r.Pod] = struct{}{}
-		}
-	}
-}
-
-// commitMembersInTurn ends the reservations of the gang members that the plan binds, so that each is checked beside
-// the earlier ones alone, as in assumeMembersInTurn. The members that go on waiting hold only their room, until the
-// caller calls restore. That also gives the members that were not bound after all their reservations back.
-func (s *State) commitMembersInTurn(plan *Plan) (restore func()) {
-	var ended []engine.Pod
-	gangs := map[string]bool{}
-	for _, b := range plan.Bind {
-		p := s.lookupPod(b.Pod)
-		if p == nil || gangKeyOf(p) == "" {
-			continue
-		}
-
-		gangs[gangKeyOf(p)] = true
-		if s.isNominated(p) && p.ReachesOtherNodes() {
-			ended = append(ended, *p)
-			s.rebindPod(p, "")
-		}
-	}
-
-	var waiting []*engine.Pod
-	for _, key := range keysInOrder(gangs) {
-		for _, p := range s.nominatedMembers(key) {
-			if p.ReachesOtherNodes() {
-				s.setHoldsOnlyRoom(p, true)
-				waiting = append(waiting, p)
-			}
-		}
-	}
-
-	return func() {
-		for _, p := range waiting {
-			s.setHoldsOnlyRoom(p, false)
-		}
-
-		for i := range ended {
-			old := &ended[i]
-			if p := s.lookupPod(podRefOf(old)); isPending(p) {
-				next := *p
-				next.Nominated, next.Device, next.AssignedAt = old.Nominated, old.Device, old.AssignedAt
-				next.HasPreempted = true
-				s.applyMutation(&podMutation{ref: podRefOf(p), pod: &next})
-			}
 		}
 	}
 }
@@ -366,7 +283,7 @@ func (s *State) listReadyNominees() (startable, others []PodRef) {
 	s.addDependents(affected, s.events.Counters)
 	if s.events.ClusterChanged {
 		for p := range s.doubts.dependents {
-			if len(p.Spec.Volumes) > 0 || p.Spec.Gang != "" {
+			if len(p.Spec.Volumes) > 0 {
 				affected[p] = struct{}{}
 			}
 		}

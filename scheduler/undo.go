@@ -29,7 +29,6 @@ type undoEntry struct {
 	volumes      []VolumeChoice    // opAssume, opBindVolumes: the assumed bindings
 	oldNominated string            // opNominate
 	hadPreempted bool              // opNominate
-	heldOnlyRoom bool              // opNominate
 }
 
 type tentativeOp uint8
@@ -43,7 +42,6 @@ const (
 	opClearNomination                    // assumeNotNominated
 	opCordon                             // assumeCordoned
 	opBindVolumes                        // assumeVolumes
-	opHoldOnlyRoom                       // assumeHoldsOnlyRoom
 )
 
 // assumePod charges a pod of a template to a feasible node, and binds its claims. p is nil for a hypothetical replica.
@@ -107,9 +105,8 @@ func (s *sharedState) assumeNominated(p *engine.Pod, n *engine.Node, device int3
 		alloc:        engine.Allocation{Device: p.Device},
 		oldNominated: p.Nominated,
 		hadPreempted: p.HasPreempted,
-		heldOnlyRoom: p.HoldsOnlyRoom,
 	})
-	p.Nominated, p.Device, p.HasPreempted, p.HoldsOnlyRoom = n.Name, device, true, false
+	p.Nominated, p.Device, p.HasPreempted = n.Name, device, true
 	s.eng.AccountNomination(p, 1)
 }
 
@@ -117,18 +114,6 @@ func (s *sharedState) assumeNominated(p *engine.Pod, n *engine.Node, device int3
 func (s *sharedState) assumeNotNominated(p *engine.Pod) {
 	s.eng.AccountNomination(p, -1)
 	s.undo = append(s.undo, undoEntry{op: opClearNomination, pod: p})
-}
-
-// assumeHoldsOnlyRoom leaves a nominated pod its room, but no effect on the constraints and volumes of other pods.
-func (s *sharedState) assumeHoldsOnlyRoom(p *engine.Pod) {
-	s.setHoldsOnlyRoom(p, true)
-	s.undo = append(s.undo, undoEntry{op: opHoldOnlyRoom, pod: p})
-}
-
-func (s *sharedState) setHoldsOnlyRoom(p *engine.Pod, onlyRoom bool) {
-	s.eng.AccountNomination(p, -1)
-	p.HoldsOnlyRoom = onlyRoom
-	s.eng.AccountNomination(p, 1)
 }
 
 // assumeCordoned makes a node infeasible for all pods.
@@ -160,15 +145,13 @@ func (s *sharedState) rollbackTo(savepoint int) {
 		case opNominate:
 			s.eng.AccountNomination(entry.pod, -1)
 			entry.pod.Nominated, entry.pod.Device = entry.oldNominated, entry.alloc.Device
-			entry.pod.HasPreempted, entry.pod.HoldsOnlyRoom = entry.hadPreempted, entry.heldOnlyRoom
+			entry.pod.HasPreempted = entry.hadPreempted
 		case opClearNomination:
 			s.eng.AccountNomination(entry.pod, 1)
 		case opBindVolumes:
 			for _, c := range entry.volumes {
 				s.binder.forgetBinding(c.Claim)
 			}
-		case opHoldOnlyRoom:
-			s.setHoldsOnlyRoom(entry.pod, false)
 		case opCordon:
 			s.eng.Uncordon(entry.node)
 		}

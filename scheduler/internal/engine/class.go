@@ -103,6 +103,9 @@ func (e *Engine) classKey(tmpl Template) string {
 	}
 
 	b := KeyBuilder(tmpl.Spec.FitKey)
+	if tmpl.Spec.CountsOnOthers { // see recountReservations
+		b.AddStrings(tmpl.Spec.Gang)
+	}
 	for i := range tmpl.Spec.constraints {
 		if c := tmpl.Spec.constraints[i].counter; c != nil {
 			b.AddInts(int64(c.id))

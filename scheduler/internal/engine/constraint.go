@@ -110,6 +110,12 @@ func (e *Engine) addConstraint(sp *Spec, b podConstraint, key string) {
 	sp.constraints = append(sp.constraints, b)
 	sp.HasPreferences = sp.HasPreferences || b.kind == preferredAffinity
 	sp.HasSoftSpread = sp.HasSoftSpread || b.kind == softSpread
+	sp.CountsOnOthers = sp.CountsOnOthers || b.countsOnOthers()
+}
+
+// countsOnOthers reports whether further pods can help to meet a required constraint.
+func (b *podConstraint) countsOnOthers() bool {
+	return b.kind == hardSpread || b.kind == requiredAffinity
 }
 
 // DependsOnOtherPods reports whether inter-pod constraints may apply to a template.

@@ -5,11 +5,9 @@ import (
 	"slices"
 )
 
-// CandidateDomains groups the nodes by the value of a label and returns up to limit groups, tightest first, that may
+// CandidateDomains groups the nodes by the value of a label and returns the groups, tightest first, that may
 // fit the wanted number of pods of each spec. If among is not empty, only its values are considered.
-func (e *Engine) CandidateDomains(
-	label string, wanted map[*Spec]int64, among map[string]bool, limit int,
-) (all [][]*Node) {
+func CandidateDomains(nodes []*Node, label string, wanted map[*Spec]int64, among map[string]bool) (all [][]*Node) {
 	type domain struct {
 		nodes []*Node
 		room  map[*Spec]int64
@@ -17,7 +15,7 @@ func (e *Engine) CandidateDomains(
 	}
 
 	byValue, order := map[string]*domain{}, []*domain(nil)
-	for _, n := range e.byName {
+	for _, n := range nodes {
 		value, has := n.labels[label]
 		if !has || len(among) > 0 && !among[value] {
 			continue
@@ -47,11 +45,31 @@ func (e *Engine) CandidateDomains(
 	})
 
 	slices.SortStableFunc(order, func(a, b *domain) int { return cmp.Compare(a.sum, b.sum) })
-	for _, d := range order[:min(len(order), limit)] {
+	for _, d := range order {
 		all = append(all, d.nodes)
 	}
 
 	return all
+}
+
+// FindAnchor follows required affinities from p, each to the first of the members that meets it. It returns the member
+// at which they end, and the topology of p's own affinity. Without such a partner it returns p and "".
+func FindAnchor(p *Pod, members []*Pod) (anchor *Pod, topologyKey string) {
+	isAffinity := func(c podConstraint) bool { return c.kind == requiredAffinity }
+	for seen := map[*Pod]bool{}; !seen[p]; {
+		seen[p] = true
+		i := slices.IndexFunc(p.Spec.constraints, isAffinity)
+		if i < 0 {
+			break
+		}
+
+		c := p.Spec.constraints[i]
+		partner := slices.IndexFunc(members, func(o *Pod) bool { return slices.Contains(o.Labels.counters, c.counter) })
+		if partner >= 0 {
+			p, topologyKey = members[partner], cmp.Or(topologyKey, c.topologyKey)
+		}
+	}
+	return p, topologyKey
 }
 
 // CountFeasibleNodes returns a sort key for each spec of the pods: its number of feasible nodes, plus one. With a

@@ -91,7 +91,8 @@ func (e *Engine) IsAffectedFromAfar(tmpl Template) bool {
 		case requiredAntiAffinity, existingAntiAffinity:
 			return !r.perNode
 		default:
-			return true // by the global minimum, or by the exception for the first pod of a group
+			// That is by the global minimum, or by the exception for the first pod of a group. For members, see fitsLast.
+			return tmpl.Spec.Gang == ""
 		}
 	})
 }
@@ -240,9 +241,33 @@ func (e *Engine) fitsOnceVacated(p *Pod, afterOthers bool) (fits bool, leaving i
 
 	leaving = account(-1)
 	defer account(1)
+	if afterOthers {
+		return e.FitsInTurn(p, n), leaving
+	}
+	return e.FilterNodeForPod(p, n) == Refusal{}, leaving
+}
+
+// FitsInTurn reports whether FilterNodeForPod passes now, or will once the other preemptors have started.
+func (e *Engine) FitsInTurn(p *Pod, n *Node) (fits bool) {
 	e.withoutLowerNominations(p, n, func() {
-		refusal := e.FilterNode(p.Template, n)
-		fits = refusal == Refusal{} || afterOthers && refusal.Filter == FilterSpread && e.fitsLast(p.Template, n)
+		filter := e.FilterNode(p.Template, n).Filter
+		fits = filter == "" || (filter == FilterSpread || filter == FilterAffinity) && e.fitsLast(p.Template, n)
 	})
-	return fits, leaving
+	return fits
+}
+
+// AwaitsResources reports whether a pod has a reservation, and its node is too full to serve it now.
+func (e *Engine) AwaitsResources(p *Pod) bool {
+	if _, isNominated := e.NominatedPods[p]; !isNominated {
+		return false
+	}
+
+	n := e.nodes[p.Nominated]
+	return slices.ContainsFunc(p.Spec.Requests, func(d Request) bool {
+		free := n.Free(d.Resource)
+		for _, o := range n.nominated {
+			free += BoolToInt(o.Spec.Priority < p.Spec.Priority) * o.Spec.RequestFor(d.Resource)
+		}
+		return free < 0
+	})
 }

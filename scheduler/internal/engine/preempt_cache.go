@@ -75,7 +75,7 @@ func (q *preemptionQuery) costOn(e *Engine, n *Node) preemptionCost {
 // keeps reports whether a node has a counted pod that a preemptor cannot displace.
 func (n *Node) keeps(r repeller, priority int32) bool {
 	return n.domains[r.topology] >= 0 && slices.ContainsFunc(slices.Concat(n.Pods, n.nominated), func(p *Pod) bool {
-		return p.Spec.Priority >= priority && (p.Node != "" || !p.HoldsOnlyRoom) &&
+		return p.Spec.Priority >= priority &&
 			(slices.Contains(p.Labels.counters, r.podCounter) || slices.Contains(p.Spec.ownerCounters, r.podCounter))
 	})
 }

@@ -9,6 +9,9 @@ import (
 // A reservation is a nomination that a plan has made. It keeps other pods out of the domains and volumes that its pod
 // needs, and must attract none, since that pod may never start. So a constraint has to hold twice: for the pods that
 // run, and as if the preemptors had started. To let a pod pass lower priorities, the caller clears their nominations.
+//
+// The spreads and the affinity of a gang's member ignore the reservations of its own gang. The caller checks them when
+// it plans the gang, each member beside the earlier ones.
 
 // reservationIndex finds the reservations that concern a pod.
 type reservationIndex struct {
@@ -18,7 +21,7 @@ type reservationIndex struct {
 
 // ReachesOtherNodes reports whether the nomination of a pod can keep other pods off other nodes.
 func (p *Pod) ReachesOtherNodes() bool {
-	return p.HasPreempted && !p.HoldsOnlyRoom && (p.IsCounted() || len(p.Spec.constraints)+len(p.Spec.Volumes) > 0)
+	return p.HasPreempted && (p.IsCounted() || len(p.Spec.constraints)+len(p.Spec.Volumes) > 0)
 }
 
 // accountReservation is the part of AccountNomination that concerns other nodes.
@@ -39,7 +42,7 @@ func (e *Engine) accountReservation(p *Pod, n *Node, delta int32) {
 	}
 
 	for _, c := range p.Spec.constraints {
-		if c.counter == nil || c.kind != hardSpread && c.kind != requiredAffinity {
+		if c.counter == nil || !c.countsOnOthers() {
 			continue
 		}
 
@@ -79,11 +82,12 @@ func (e *Engine) PreemptorsWithVolumes() []*Pod {
 }
 
 // recountReservations updates r.started for slot i, whose node has so many matching pods.
-func (r *domainCounts) recountReservations(n *Node, i, running int32) {
+func (r *domainCounts) recountReservations(sp *Spec, n *Node, i, running int32) {
 	reserved := int32(0)
 	if r.isEligible[i] && r.kind != softSpread && r.kind != preferredAffinity {
 		for _, p := range n.nominated {
-			reserved += int32(BoolToInt(p.ReachesOtherNodes() && r.countsPod(p)))
+			isIgnored := r.countsOnOthers() && sp.sharesGang(p.Spec)
+			reserved += int32(BoolToInt(p.ReachesOtherNodes() && r.countsPod(p) && !isIgnored))
 		}
 	}
 
@@ -97,6 +101,19 @@ func (r *domainCounts) recountReservations(n *Node, i, running int32) {
 	if r.started != nil {
 		r.started.setSlot(i, running+reserved)
 	}
+}
+
+func (sp *Spec) sharesGang(other *Spec) bool { return sp.Gang != "" && sp.Gang == other.Gang }
+
+// countsWithGang returns the topologyState of a preemptor, in which the reservations of its own gang count too.
+func (e *Engine) countsWithGang(p *Pod) *topologyState {
+	if p.Spec.Gang == "" {
+		return e.topologyStateFor(p.Template)
+	}
+
+	outsider := *p.Spec
+	outsider.Gang = ""
+	return e.topologyStateFor(Template{&outsider, p.Labels})
 }
 
 // updateStartedAggregates reports whether something has changed that concerns all domains.
@@ -122,10 +139,14 @@ func (r *domainCounts) allowsBesideReservations(c *topologyState, d int32) bool 
 
 // fitsLast reports whether a node passes the inter-pod constraints, with the spreads counted as if the preemptors had
 // started. Replicas that preempt together can start only in turn, zone by zone, and keep their room meanwhile.
+// For a gang's member only the anti-affinities are checked.
 func (e *Engine) fitsLast(tmpl Template, n *Node) bool {
 	c := e.topologyStateFor(tmpl)
 	for i := range c.counts {
 		r := &c.counts[i]
+		if r.countsOnOthers() && tmpl.Spec.Gang != "" {
+			continue
+		}
 		if r.kind == hardSpread && r.started != nil {
 			r = r.started
 		}
@@ -168,7 +189,7 @@ func (e *Engine) FindReservedDomains(tmpl Template) (reserved ReservedDomains) {
 	for _, counter := range tmpl.Labels.counters {
 		for sp, holders := range e.reservations.byCounter[counter] {
 			for i, c := range sp.constraints {
-				if c.counter == counter && !tmpl.Spec.obeys(sp, c) {
+				if c.counter == counter && !tmpl.Spec.sharesGang(sp) && !tmpl.Spec.obeys(sp, c) {
 					e.addReservedDomains(&reserved, holders, i)
 				}
 			}
@@ -177,7 +198,8 @@ func (e *Engine) FindReservedDomains(tmpl Template) (reserved ReservedDomains) {
 	return reserved
 }
 
-// obeys reports whether sp has a constraint that is at least as strict as c, which belongs to other.
+// obeys reports whether sp has a constraint that is at least as strict as c, which belongs to other. The
+// filters then keep c, and a replica need not visit each replica that has preempted before it.
 func (sp *Spec) obeys(other *Spec, c podConstraint) bool {
 	return sp.InclusionKey == other.InclusionKey && slices.ContainsFunc(sp.constraints, func(own podConstraint) bool {
 		if own.kind != c.kind || own.counter != c.counter || own.topology != c.topology {
@@ -198,7 +220,7 @@ func (e *Engine) addReservedDomains(reserved *ReservedDomains, holders map[*Pod]
 			continue
 		}
 
-		c := e.topologyStateFor(p.Template)
+		c := e.countsWithGang(p)
 		r := &c.counts[constraint]
 		started, d := cmp.Or(r.started, r), n.domains[r.topology]
 		isFull := r.kind == hardSpread && d >= 0 && started.domainPods.at(d)-started.globalMin >= r.spread.MaxSkew
@@ -222,7 +244,7 @@ func (e *Engine) addReservedDomains(reserved *ReservedDomains, holders map[*Pod]
 func (e *Engine) IsNeededByPreemptor(victim, preemptor *Pod) bool {
 	for _, counter := range victim.Labels.counters {
 		for sp, holders := range e.reservations.byCounter[counter] {
-			if sp.Priority < preemptor.Spec.Priority {
+			if sp.Priority < preemptor.Spec.Priority || sp.sharesGang(preemptor.Spec) {
 				continue
 			}
 			for i, c := range sp.constraints {
@@ -252,7 +274,7 @@ func (e *Engine) isConstraintLost(holders map[*Pod]struct{}, constraint int, vic
 		}
 
 		if c.kind == hardSpread && !isNear { // the victim's domain may have become the emptiest
-			r := &e.topologyStateFor(p.Template).counts[constraint]
+			r := &e.countsWithGang(p).counts[constraint]
 			started := cmp.Or(r.started, r)
 			if started.domainPods.at(d)-started.globalMin > r.spread.MaxSkew {
 				return true

@@ -24,6 +24,7 @@ type Spec struct {
 	Ports          []HostPort
 	HasPreferences bool // it has preferred affinity
 	HasSoftSpread  bool
+	CountsOnOthers bool   // it has a required spread or affinity
 	OnlyNode       string // if set, no other node passes the static filters
 
 	Objective string // empty: the engine's objective
@@ -133,7 +134,6 @@ type Pod struct {
 	IsBeyondBudget        bool   // it is a victim of a plan that has chosen to exceed one of its budgets
 	HasMoved              bool   // a proposed move has disrupted it already
 	HasPreempted          bool   // Nominated comes from a plan, and not from the caller
-	HoldsOnlyRoom         bool   // in the current simulation, its nomination does not count for other pods' constraints
 	Started               int64  // Unix nanoseconds; 0: not started
 	Nominated             string // the nominated node
 	AssignedAt            int64  // when it was nominated or bound, in Unix nanoseconds; 0: unknown

@@ -128,7 +128,7 @@ func (r *domainCounts) recountNode(e *Engine, c *topologyState, i int32) {
 		now = max(now-n.countReplaced(c.Spec, r.counter), 0) // a dry run may have removed them already
 	}
 
-	r.recountReservations(n, i, now)
+	r.recountReservations(c.Spec, n, i, now)
 	r.setSlot(i, now)
 }
 
@@ -428,6 +428,10 @@ func (e *Engine) topologyStateKey(tmpl Template) KeyBuilder {
 		b.AddInts(int64(c.id))
 	}
 
+	if tmpl.Spec.CountsOnOthers && tmpl.Spec.Gang != "" { // see recountReservations
+		b.AddInts(-2)
+		b.AddStrings(tmpl.Spec.Gang)
+	}
 	if tmpl.Spec.replaced != nil {
 		b.AddInts(-1) // no counter's ID
 		b.AddStrings(tmpl.Spec.replaced...)
