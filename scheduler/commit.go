@@ -59,7 +59,16 @@ func (s *State) Commit(plan Plan) (dropped []Dropped, err error) {
 	s.rollbackAll()
 	isStale := plan.state != s || plan.Version != s.changeCount
 	s.commitReleases(&plan)
+	if !isStale {
+		s.chargeVictims(plan.Evict)
+	}
+
+	var done planProgress
 	for _, b := range plan.Bind {
+		// A placement may count on the preemptions before it. Those of a stale plan may yet be dropped.
+		if before := plan.progress[b.Pod]; !isStale {
+			done = s.commitPreemptions(&plan, done, before)
+		}
 		if err := s.commitPlacement(b, &plan); err != nil {
 			dropped = append(dropped, Dropped{b, err})
 		}
@@ -70,7 +79,8 @@ func (s *State) Commit(plan Plan) (dropped []Dropped, err error) {
 		dropped = append(dropped, s.dropUnusableNominations(&plan)...)
 	}
 
-	s.commitPreemptions(&plan)
+	s.chargeVictims(plan.Evict)
+	s.commitPreemptions(&plan, done, plan.currentProgress())
 	return dropped, nil
 }
 
@@ -109,8 +119,8 @@ func (s *State) dropUnusableNominations(plan *Plan) (dropped []Dropped) {
 func (s *State) tryEvictions(plan *Plan) map[PodRef]error {
 	failed, failedGangs := map[PodRef]error{}, map[string]bool{}
 	for _, e := range plan.Evict {
-		p := s.lookupPod(e.Pod)
-		if p == nil || p.Node != e.Node || !isRunning(p) {
+		p := s.lookupVictim(e)
+		if p == nil {
 			continue
 		}
 
@@ -237,7 +247,7 @@ func (s *State) Fits(ref PodRef) bool {
 
 // Unbind reverses a committed placement whose binding failed. If the pod is bound to that node, it becomes pending
 // again. A pod that has preempted is nominated to the node, or its victims' successors would take the room and be
-// evicted in turn.
+// evicted in turn. If the pod was chosen as a victim, its budgets get that eviction back.
 func (s *State) Unbind(b Placement) {
 	s.lockForWrite()
 	defer s.mu.Unlock()
@@ -247,6 +257,7 @@ func (s *State) Unbind(b Placement) {
 		return
 	}
 
+	s.chargeBudgets(p, false)
 	next := *p
 	next.Node, next.Nominated = "", b.Node
 	if !p.HasPreempted || !isPending(&next) {
@@ -263,24 +274,40 @@ func (s *State) rebindPod(p *engine.Pod, node string) {
 	s.applyMutation(&podMutation{ref: podRefOf(p), pod: &next})
 }
 
-// commitPreemptions marks the plan's victims as terminating and stores its nominations.
-func (s *State) commitPreemptions(plan *Plan) {
-	var victims []*engine.Pod
-	for _, e := range plan.Evict {
-		if p := s.lookupPod(e.Pod); p != nil && p.Node == e.Node && !p.Terminating && !p.Finished {
+// lookupVictim returns the pod of an eviction, or nil if it no longer runs on that node.
+func (s *State) lookupVictim(e Eviction) *engine.Pod {
+	if p := s.lookupPod(e.Pod); p != nil && p.Node == e.Node && isRunning(p) {
+		return p
+	}
+	return nil
+}
+
+// chargeVictims deducts the evictions from their budgets, unless that is done already.
+func (s *State) chargeVictims(evictions []Eviction) {
+	for _, e := range evictions {
+		if p := s.lookupVictim(e); p != nil {
 			s.chargeBudgets(p, true)
-			victims = append(victims, p)
+		}
+	}
+}
+
+// commitPreemptions marks the victims of a part of the plan as terminating, and stores its nominations. It returns
+// where the next part begins. All victims must have been charged.
+func (s *State) commitPreemptions(plan *Plan, from, to planProgress) planProgress {
+	// The caller may have shortened or reordered the plan's lists.
+	to.evictions = min(max(from.evictions, to.evictions), len(plan.Evict))
+	to.nominations = min(max(from.nominations, to.nominations), len(plan.Nominate))
+
+	isOverdrawn := func(c engine.BudgetCharge) bool { return c.Left < 0 }
+	for _, e := range plan.Evict[from.evictions:to.evictions] {
+		if p := s.lookupVictim(e); p != nil {
+			next := *p
+			next.Terminating, next.IsBeyondBudget = true, slices.ContainsFunc(s.eng.BudgetCharges(p), isOverdrawn)
+			s.applyMutation(&podMutation{ref: e.Pod, pod: &next})
 		}
 	}
 
-	isOverdrawn := func(c engine.BudgetCharge) bool { return c.Left < 0 }
-	for _, p := range victims {
-		next := *p
-		next.Terminating, next.IsBeyondBudget = true, slices.ContainsFunc(s.eng.BudgetCharges(p), isOverdrawn)
-		s.applyMutation(&podMutation{ref: podRefOf(p), pod: &next})
-	}
-
-	for _, b := range plan.Nominate {
+	for _, b := range plan.Nominate[from.nominations:to.nominations] {
 		if p := s.lookupPod(b.Pod); p != nil && isPending(p) {
 			next := *p
 			next.Nominated, next.Device, next.AssignedAt, next.HasPreempted = b.Node, b.Device, plan.now, true
@@ -288,6 +315,7 @@ func (s *State) commitPreemptions(plan *Plan) {
 			s.applyMutation(&podMutation{ref: b.Pod, pod: &next})
 		}
 	}
+	return to
 }
 
 // unbindIncompleteGangs reverses Commit's bindings for gangs that ended up below their minimum, because placements were

@@ -3,10 +3,13 @@ package scheduler
 import (
 	"errors"
 	"fmt"
+	"math/rand"
 	"runtime"
 	"testing"
+	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 // A plan from another State, whatever its version, or from no State binds nothing.
@@ -101,5 +104,52 @@ func TestFitsOfASoftSpreadTakesNoPassOverAllNodes(t *testing.T) {
 
 	if perPod := (after.TotalAlloc - before.TotalAlloc) / pods; perPod > nodes {
 		t.Errorf("a check allocates %d bytes among %d nodes", perPod, nodes)
+	}
+}
+
+// TestFreshPlansAreCommittedWhole lets random pods and gangs preempt, and their victims leave one by one.
+func TestFreshPlansAreCommittedWhole(t *testing.T) {
+	for seed := range scale.Seeds(t, 2000) {
+		r, s := rand.New(rand.NewSource(int64(seed))), newTestState(t)
+		for range 7 {
+			n := randomNode(r)
+			n.Unschedulable, n.Taints, n.Allocatable["memory"] = false, nil, 1<<40
+			must(t, s.SetNode(n))
+		}
+		must(t, s.SetGang(Gang{Namespace: "d", Name: "g", Min: 1 + r.Intn(4)}))
+
+		var victims []Eviction
+		for step := range int32(12) {
+			for range 4 {
+				p := randomPod(r)
+				p.Priority, p.NodeSelector, p.Gang = p.Priority+step/3, nil, pickRandom(r, "", "", "g")
+				must(t, s.SetPod(p))
+			}
+			if len(victims) > 0 {
+				must(t, s.DeletePod(victims[0].Pod.String()))
+				victims = victims[1:]
+			}
+
+			plan := s.Plan(nil, PlanOptions{Preempt: PreemptLower, Now: start.Add(time.Duration(step) * time.Minute)})
+			if dropped, err := s.Commit(plan); err != nil || len(dropped) > 0 {
+				t.Fatalf("seed %d step %d: Commit drops %v of %+v: %v", seed, step, dropped, plan, err)
+			}
+			victims = append(victims, plan.Evict...)
+		}
+	}
+}
+
+func TestUnbindRefundsAVictim(t *testing.T) {
+	s := newFullNodes(t, 0)
+	s.setNode("n0", 8)
+	must(t, s.SetBudget(Budget{Namespace: "lab", Name: "b", Selector: new(clusterparts.Selector), Allowed: 1}))
+	victim := s.submit("victim", 0, "")
+	placement := s.schedule().Bind[0]
+	preemptor := s.submit("preemptor", 1, "")
+	s.schedule()
+
+	s.Unbind(placement)
+	if !s.ChargeVictim(preemptor) {
+		t.Errorf("the budget is still spent on %v, which has never started", victim)
 	}
 }

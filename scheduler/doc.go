@@ -25,8 +25,9 @@
 // volumes, topology spread, and pod affinity and anti-affinity. Each filter behaves as in kube-scheduler 1.37.
 //
 // Each feasible node gets a penalty: 100 for each PreferNoSchedule taint that the pod does not tolerate, the weight of
-// each unmet preference, and 10 for each pod that a soft spread counts in the node's domain. The lowest penalty wins.
-// Ties go to the node with the least free resources (best fit), and then to the first node by name.
+// each unmet preference, and for each matching pod in the node's domain the weight of a preferred anti-affinity, or 10
+// for a soft spread. The lowest penalty wins. Ties go to the node with the least free resources (best fit), and then to
+// the first node by name.
 //
 // [Config.Objective] replaces best fit with a strategy that spreads pods, balances resources, or packs whole and shared
 // GPUs. [Config.Filter] and [Config.Score] add custom logic.

@@ -57,6 +57,7 @@ type Diagnosis struct {
 	class          string
 	gang           string // the key of the pod's gang, if it has one
 	shortage       string // set if only a change of that gang can help; see explainShortGang
+	isForWholeGang bool   // all pending members of that gang have failed together
 	quotaNamespace string // set if that namespace's quota is exhausted
 	dependsOnPods  bool   // feasibility depends on pods on other nodes
 	template       engine.Template

@@ -200,7 +200,7 @@ func relativeSizes(pods []*engine.Pod) map[*engine.Spec]float64 {
 func (s *sharedState) canPlaceGang(key string, now int64, opts PlanOptions) bool {
 	defer s.rollbackTo(s.savepoint())
 
-	trial := Plan{Unplaced: map[PodRef]Diagnosis{}, now: now}
+	trial := Plan{Unplaced: map[PodRef]Diagnosis{}, now: now, startedGangs: map[string]bool{}}
 	return s.explainShortGang(key) == "" &&
 		s.placeGang(&trial, s.gangs[key], s.orderMembers(s.pendingMembers(key)), opts)
 }
@@ -237,10 +237,11 @@ func (s *sharedState) planGang(plan *Plan, key string, asked []*engine.Pod, opts
 	}
 
 	if !s.placeGang(plan, g, s.orderMembers(todo), opts) {
-		why := s.explainUnfitGang(plan, g, todo, opts)
+		why := s.gangDiagnosis(key, s.explainUnfitGang(plan, g, todo, opts))
+		why.isForWholeGang = s.missingMembers(g) > 0
 		s.evictUnfitGang(plan, g, opts)
-		s.planGangRelease(plan, key)
-		refuse(todo, s.gangDiagnosis(key, why))
+		s.planReleaseOf(plan, todo...)
+		refuse(todo, why)
 	}
 }
 

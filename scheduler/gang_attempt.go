@@ -29,6 +29,7 @@ type gangAttempt struct {
 // begin starts the attempt's part of a plan.
 func (a *gangAttempt) begin(plan *Plan) {
 	a.Plan = Plan{Unplaced: map[PodRef]Diagnosis{}, now: plan.now, reservedVolumes: plan.reservedVolumes}
+	a.startedGangs = plan.startedGangs
 	a.reserved, a.waiting = map[Placement]bool{}, nil
 }
 
@@ -38,6 +39,9 @@ func (a *gangAttempt) addTo(plan *Plan) {
 	plan.Nominate, plan.Release = append(plan.Nominate, a.Nominate...), append(plan.Release, a.Release...)
 	plan.Evict = append(plan.Evict, a.Evict...)
 	maps.Copy(plan.Unplaced, a.Unplaced)
+	if len(a.Bind) > 0 {
+		plan.startedGangs[gangKeyOf(a.todo[0])] = true
+	}
 }
 
 // countsOnOthers reports whether a pod has a required spread or affinity, which other members may help to meet.

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/clusterparts/clusterparts"
@@ -284,5 +285,43 @@ func TestLargestMembersArePlacedFirst(t *testing.T) {
 
 	if plan := c.Plan(nil, PlanOptions{}); len(plan.Bind) != 3 {
 		t.Errorf("unplaced: %v", plan.Unplaced)
+	}
+}
+
+// Best fit leads the first member to rack r0, which is too small for the workers and has a victim for one of them.
+func TestGangWithAffinityAmongMembers(t *testing.T) {
+	for name, c := range map[string]struct {
+		near      map[string]string // by role: the role that it needs in its rack
+		leaderCPU int64
+		why       string
+	}{
+		"to a leader":      {map[string]string{"worker": "leader"}, 1, ""},
+		"to each other":    {map[string]string{"worker": "worker"}, 1, ""},
+		"in a chain":       {map[string]string{"worker": "helper", "helper": "leader"}, 1, ""},
+		"a huge leader":    {map[string]string{"worker": "leader"}, 5, "(d/leader-0: 0/14 nodes: 14 too small in cpu)"},
+		"a missing leader": {map[string]string{"helper": "absent"}, 1, "no pod to be near to by rack"},
+	} {
+		for _, mode := range []Preemption{"", PreemptLower} {
+			s := newTestState(t)
+			addRacks(t, s)
+			must(t, s.SetPod(Pod{Namespace: "d", Name: "low", Node: "r0-0", Priority: -1, Requests: Resources{"cpu": 1}}))
+			must(t, s.SetGang(Gang{Namespace: "d", Name: "g", Min: 5}))
+			for i, role := range []string{"leader", "helper", "worker", "worker", "worker"} {
+				p := Pod{
+					Namespace: "d", Name: fmt.Sprint(role, "-", i), Gang: "g", Labels: clusterparts.Labels{"app": role},
+					Requests: Resources{"cpu": map[string]int64{"leader": c.leaderCPU, "helper": 1, "worker": 4}[role]},
+				}
+				if other := c.near[role]; other != "" {
+					p.PodAffinity = []PodTerm{{Selector: mustParseSelector(t, "app="+other), TopologyKey: "rack"}}
+				}
+				must(t, s.SetPod(p))
+			}
+
+			plan := s.Plan(nil, PlanOptions{Preempt: mode})
+			why := plan.Unplaced[PodRef{"d", "worker-2"}].String()
+			if (len(plan.Bind) == 5) != (c.why == "") || len(plan.Evict) > 0 || !strings.Contains(why, c.why) {
+				t.Errorf("%s, Preempt %q: it binds %v and evicts %v: %s", name, mode, plan.Bind, plan.Evict, why)
+			}
+		}
 	}
 }

@@ -197,6 +197,10 @@ func randomPod(r *rand.Rand) Pod {
 		}
 	}
 
+	for j := 3; j < 12 && i%2 == 0 && len(p.Spread) > 0; j += 3 { // not by chance, which would change the pinned seeds
+		p.Replaces = append(p.Replaces, numberedPodRef((i+j)%20).Name)
+	}
+
 	if some(6) {
 		p.HostPorts = []HostPort{
 			{

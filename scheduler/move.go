@@ -35,6 +35,18 @@ type moveSimulation struct {
 	explains bool                 // the caller wants to know why pods are stuck, which costs a visit to all nodes
 	received map[*engine.Node]int // number of pods moved to each node
 	result   Moves
+
+	constraints engine.BoundConstraints // see readConstraints
+	made        []madeMove              // one for each of result.Moves
+	penalty     int64                   // by how much they have raised the penalties of all pods
+}
+
+// madeMove has what undoMoves needs to reverse a Move.
+type madeMove struct {
+	pod       *engine.Pod
+	from, to  *engine.Node
+	savepoint int
+	penalty   int64 // before the move
 }
 
 // simulateMoves runs f in a simulation and returns the moves that it found.
@@ -46,6 +58,7 @@ func (s *State) simulateMoves(opts MoveOptions, f func(*moveSimulation)) Moves {
 		sharedState: s.sharedState,
 		opts:        opts,
 		explains:    true,
+		constraints: engine.BoundConstraints{},
 		received:    map[*engine.Node]int{},
 		result:      Moves{Stuck: map[PodRef]Diagnosis{}},
 	}
@@ -91,7 +104,8 @@ func (m *moveSimulation) tryMove(p *engine.Pod) (why *Diagnosis) {
 		return blocked("some of its constraints are unread")
 	}
 
-	savepoint := m.savepoint()
+	savepoint, from := m.savepoint(), m.eng.Node(p.Node)
+	before := m.eng.PenaltyAround(m.constraints, p, from)
 	m.assumeRemoved(p)
 	if m.eng.ExceedsBudget(p) {
 		m.rollbackTo(savepoint)
@@ -109,9 +123,37 @@ func (m *moveSimulation) tryMove(p *engine.Pod) (why *Diagnosis) {
 	}
 
 	m.assumePod(p, p.Template, n, device)
+	m.eng.AccountConstraints(m.constraints, p, from, -1)
+	m.eng.AccountConstraints(m.constraints, p, n, 1)
+	m.made = append(m.made, madeMove{p, from, n, savepoint, m.penalty})
+	m.penalty += m.eng.PenaltyAround(m.constraints, p, n) - before
+
 	m.received[n]++
 	m.result.Moves = append(m.result.Moves, Move{podRefOf(p), p.Node, n.Name})
 	return nil
+}
+
+// undoMoves takes back all but the first moves.
+func (m *moveSimulation) undoMoves(keep int) {
+	for _, move := range slices.Backward(m.made[keep:]) {
+		m.rollbackTo(move.savepoint)
+		m.eng.AccountConstraints(m.constraints, move.pod, move.to, -1)
+		m.eng.AccountConstraints(m.constraints, move.pod, move.from, 1)
+		m.received[move.to]--
+		m.penalty = move.penalty
+	}
+	m.made, m.result.Moves = m.made[:keep], m.result.Moves[:keep]
+}
+
+// readConstraints must precede the moves, if their penalty matters.
+func (m *moveSimulation) readConstraints() {
+	for _, n := range m.eng.Nodes() {
+		for _, p := range n.Pods {
+			if !p.Terminating {
+				m.eng.AccountConstraints(m.constraints, p, n, 1)
+			}
+		}
+	}
 }
 
 // selectTarget returns the best node for a pod that was removed from its node. A member of a gang with Required stays
@@ -155,7 +197,8 @@ func (s *State) Drain(node string, opts MoveOptions) Moves {
 }
 
 // Consolidate empties as many nodes as it can, least loaded first, by moving their pods to other nodes that are in use.
-// A node is left alone unless all its pods fit elsewhere. After the moves are made, a second call finds none.
+// A node is left alone unless all its pods fit elsewhere, and the constraints and preferences of all pods are in sum
+// met no worse. After the moves are made, a second call finds none.
 func (s *State) Consolidate(opts MoveOptions) Moves {
 	fork, all, last := s.Fork(), Moves{}, map[PodRef]int{}
 	for {
@@ -207,6 +250,7 @@ func (s *State) applyMoves(moves Moves) {
 func (s *State) consolidateOnce(opts MoveOptions) Moves {
 	return s.simulateMoves(opts, func(m *moveSimulation) {
 		m.explains = false
+		m.readConstraints()
 
 		type candidate struct {
 			n    *engine.Node
@@ -235,27 +279,26 @@ func (s *State) consolidateOnce(opts MoveOptions) Moves {
 	})
 }
 
-// tryEmptyNode moves all pods off a node, or none.
+// tryEmptyNode moves all pods off a node, or none. Rebalance would reverse moves that raise the penalties.
 func (m *moveSimulation) tryEmptyNode(n *engine.Node) {
-	savepoint, moves := m.savepoint(), len(m.result.Moves)
+	savepoint, moves, penalty := m.savepoint(), len(m.made), m.penalty
 	m.assumeCordoned(n)
-	if !slices.ContainsFunc(m.movablePods(n), func(p *engine.Pod) bool { return m.tryMove(p) != nil }) {
+	isStuck := slices.ContainsFunc(m.movablePods(n), func(p *engine.Pod) bool { return m.tryMove(p) != nil })
+	if !isStuck && m.penalty <= penalty {
 		m.result.Emptied = append(m.result.Emptied, n.Name)
 		return
 	}
 
-	for _, move := range m.result.Moves[moves:] {
-		m.received[m.eng.Node(move.To)]--
-	}
-
+	m.undoMoves(moves)
 	m.rollbackTo(savepoint)
-	m.result.Moves = m.result.Moves[:moves]
 }
 
 // Rebalance moves pods whose node is no longer feasible for them, and pods for which another node has a lower penalty
-// (preferences, PreferNoSchedule taints, soft spreads). Utilization is not considered.
+// (preferences, PreferNoSchedule taints, soft spreads), unless other pods would lose as much by that. Utilization is
+// not considered.
 func (s *State) Rebalance(opts MoveOptions) Moves {
 	return s.simulateMoves(opts, func(m *moveSimulation) {
+		m.readConstraints()
 		for _, n := range m.eng.Nodes() {
 			for _, p := range m.movablePods(n) {
 				savepoint := m.savepoint()
@@ -277,8 +320,11 @@ func (s *State) Rebalance(opts MoveOptions) Moves {
 					continue
 				}
 
+				moves, penalty := len(m.made), m.penalty
 				if why := m.tryMove(p); why != nil {
 					m.result.Stuck[podRefOf(p)] = *why
+				} else if fits && m.penalty >= penalty {
+					m.undoMoves(moves)
 				}
 			}
 		}

@@ -12,7 +12,7 @@ import (
 )
 
 // TestMoves applies the moves of Consolidate, Drain and Rebalance one by one in small random clusters. No move may
-// violate a constraint or overcommit a node, drained nodes must be empty, and consolidating again must move nothing.
+// violate a constraint or overcommit a node, drained nodes must be empty, and the moves must come to an end.
 func TestMoves(t *testing.T) {
 	emptied := 0
 	for seed := range scale.Seeds(t, 600) {
@@ -57,8 +57,8 @@ func TestMoves(t *testing.T) {
 				}
 
 				delete(w.pods, p.Key())
-				if why := w.firstRefusal(p, m.To, nil); why != "" {
-					t.Fatalf("seed %d %s: move %d, %v: %s", seed, what, i, m, why)
+				if !w.fits(p, m.To) {
+					t.Fatalf("seed %d %s: move %d, %v: %s", seed, what, i, m, w.firstRefusal(p, m.To, nil))
 				}
 
 				p.Node = m.To
@@ -108,7 +108,14 @@ func TestMoves(t *testing.T) {
 		check("drain", drain)
 		allowed = 20
 		must(t, s.SetBudget(Budget{Namespace: "d", Name: "b", Allowed: allowed}))
-		check("rebalance", s.Rebalance(MoveOptions{}))
+		for round, before := 0, uint64(0); before != s.Version(); round++ {
+			if round == 10 {
+				t.Fatalf("seed %d: Rebalance and Consolidate do not come to rest: %v", seed, s.Rebalance(MoveOptions{}).Moves)
+			}
+			before = s.Version()
+			check("rebalance", s.Rebalance(MoveOptions{}))
+			check("consolidate", s.Consolidate(MoveOptions{}))
+		}
 	}
 
 	t.Logf("%d nodes emptied", emptied)
@@ -123,6 +130,32 @@ func allPodKeys() map[string]bool {
 		all[numberedPodRef(i).String()] = true
 	}
 	return all
+}
+
+// Each pod has a node and a zone of its own, and only the first has a preference.
+func TestConsolidateKeepsPreferences(t *testing.T) {
+	web := mustParseSelector(t, "app=web")
+	inZone0 := NodeTerm{Labels: []clusterparts.Requirement{{Key: "zone", Operator: "In", Values: []string{"0"}}}}
+	for name, c := range map[string]struct {
+		first   Pod
+		emptied []string
+	}{
+		"nothing":       {Pod{}, []string{"n0"}},
+		"soft spread":   {Pod{Spread: []Spread{{Selector: web, TopologyKey: "zone", MaxSkew: 1, Soft: true}}}, nil},
+		"anti-affinity": {Pod{PreferPods: []PreferredPods{{-1, PodTerm{Selector: web, TopologyKey: "zone"}}}}, nil},
+		"node affinity": {Pod{PreferNodes: []PreferredNodes{{1, inZone0}}}, []string{"n1"}},
+	} {
+		s := newTestState(t)
+		for i, p := range []Pod{c.first, {}} {
+			p.Namespace, p.Name, p.Node = "d", fmt.Sprint(i), fmt.Sprint("n", i)
+			p.Labels = clusterparts.Labels{"app": "web"}
+			must(t, s.SetNode(Node{Name: p.Node, Labels: clusterparts.Labels{"zone": p.Name}}))
+			must(t, s.SetPod(p))
+		}
+		if got := s.Consolidate(MoveOptions{}).Emptied; !slices.Equal(got, c.emptied) {
+			t.Errorf("%s: it empties %v, want %v", name, got, c.emptied)
+		}
+	}
 }
 
 func TestDrain(t *testing.T) {

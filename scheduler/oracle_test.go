@@ -201,7 +201,19 @@ func (w *oracle) countInDomain(node, key string, plus []Placement, f func(Pod) b
 }
 
 func spreadMatches(p Pod, c Spread, q Pod) bool {
-	return q.Namespace == p.Namespace && !q.Terminating && c.Selector.Matches(q.Labels) && !c.Selector.Empty()
+	return q.Namespace == p.Namespace && !q.Terminating && c.Selector.Matches(q.Labels) && !c.Selector.Empty() &&
+		(q.Node == "" || !slices.Contains(p.Replaces, q.Name))
+}
+
+// withoutReplaces returns the pod as it is tried if it fits nowhere else.
+func withoutReplaces(p Pod) Pod {
+	p.Replaces = nil
+	return p
+}
+
+// fits reports whether a node may get p, at least as a last resort.
+func (w *oracle) fits(p Pod, node string) bool {
+	return w.firstRefusal(p, node, nil) == "" || w.firstRefusal(withoutReplaces(p), node, nil) == ""
 }
 
 // spreadSkew returns the number of matching pods in the node's domain, minus the minimum over all domains.
@@ -341,8 +353,8 @@ func (w *oracle) nodePenalty(p Pod, node string, plus []Placement) (cost int64) 
 		if t.Weight > 0 && there == 0 {
 			cost += int64(t.Weight)
 		}
-		if t.Weight < 0 && there > 0 {
-			cost -= int64(t.Weight)
+		if t.Weight < 0 {
+			cost -= int64(t.Weight) * int64(there)
 		}
 	}
 
@@ -485,9 +497,16 @@ func (w *oracle) expectedPlan(order []PodRef) (bind []Placement, unplaced map[Po
 	for _, p := range todo {
 		best, bestScore := "", [2]int64{}
 		why := map[string]int{}
-		for _, name := range slices.Sorted(maps.Keys(w.nodes)) {
-			if r := w.firstRefusal(p, name, bind); r != "" {
-				why[r]++
+		names := slices.Sorted(maps.Keys(w.nodes))
+		for _, name := range names {
+			why[w.firstRefusal(p, name, bind)]++
+		}
+		if why[""] == 0 {
+			p = withoutReplaces(p)
+		}
+
+		for _, name := range names {
+			if w.firstRefusal(p, name, bind) != "" {
 				continue
 			}
 			score := [2]int64{w.nodePenalty(p, name, bind), w.bestFitScore(name, bind)}

@@ -46,12 +46,19 @@ type Plan struct {
 	now   int64
 
 	reservedVolumes map[PodRef][]VolumeChoice // what the preemptors held when a pod's volumes were chosen
+	startedGangs    map[string]bool           // the gangs with a member in Bind
+	progress        map[PodRef]planProgress   // when each pod was placed, unless nothing was preempted before
 }
 
+// planProgress is a length of Plan.Evict and one of Plan.Nominate.
+type planProgress struct{ evictions, nominations int }
+
+func (p *Plan) currentProgress() planProgress { return planProgress{len(p.Evict), len(p.Nominate)} }
+
 // Plan chooses nodes for the given pods, or for all pending pods if pods is nil. Higher priorities go first; pods of
-// equal priority keep the given order (for nil, by namespace and name). Pods that are not pending are skipped. The
-// plan also releases each earlier plan's nomination that its pod or gang can no longer use. The State does not
-// change until [State.Commit].
+// equal priority keep the given order (for nil, by namespace and name). Pods that are not pending are skipped. A
+// gang's other pending members are planned too, if it needs them and could start. The plan also releases each earlier
+// plan's nomination that its pod or gang can no longer use. The State does not change until [State.Commit].
 func (s *State) Plan(pods []PodRef, opts PlanOptions) Plan {
 	s.lockForSimulation()
 	defer s.mu.Unlock() // not endSimulation: the plan stays applied, for Commit
@@ -60,7 +67,8 @@ func (s *State) Plan(pods []PodRef, opts PlanOptions) Plan {
 	s.simulatedEvents.ClusterChanged, s.simulatedEvents.Counters = false, 0
 	s.lastPlanID++
 	plan := Plan{Version: s.changeCount, Unplaced: map[PodRef]Diagnosis{}, state: s, id: s.lastPlanID}
-	plan.reservedVolumes = map[PodRef][]VolumeChoice{}
+	plan.reservedVolumes, plan.progress = map[PodRef][]VolumeChoice{}, map[PodRef]planProgress{}
+	plan.startedGangs = map[string]bool{}
 	if opts.Preempt != PreemptLower && opts.Preempt != PreemptWithinBudget {
 		opts.Preempt = ""
 	}
@@ -78,12 +86,19 @@ func (s *State) Plan(pods []PodRef, opts PlanOptions) Plan {
 	}
 
 	for _, p := range todo {
+		bound, before := len(plan.Bind), plan.currentProgress()
 		if key := gangKeyOf(p); key == "" {
 			s.releaseIfUnusable(&plan, p, true)
 			s.planPod(&plan, p, nil, opts)
 		} else if members, isFirst := asked[key]; isFirst {
 			delete(asked, key)
 			s.planGang(&plan, key, members, opts)
+		}
+
+		if before != (planProgress{}) {
+			for _, b := range plan.Bind[bound:] {
+				plan.progress[b.Pod] = before
+			}
 		}
 	}
 

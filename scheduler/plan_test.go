@@ -131,7 +131,7 @@ func TestAgainstOracle(t *testing.T) {
 						want = ErrNoPod
 					case !there:
 						want = ErrNoNode
-					case w.firstRefusal(p, b.Node, nil) != "":
+					case !w.fits(p, b.Node):
 						want = ErrNoRoom
 					case p.Share.Milli > 0 && b.Device == 0: // it asked for no share when it was planned
 						b.Device = w.deviceFor(p, b.Node, nil)

@@ -116,7 +116,7 @@ func (s *sharedState) findVictims(
 }
 
 // tryPreemption adds the victims, the rest of their gangs and the nomination to the plan. It changes nothing if that
-// would violate a budget that must hold, or cost another preemptor its reservation.
+// would violate a budget that must hold, cost another preemptor its reservation, or leave a gang bound in part.
 func (s *sharedState) tryPreemption(
 	plan *Plan, p *engine.Pod, n *engine.Node, victims []*engine.Pod, mode Preemption,
 ) bool {
@@ -135,7 +135,12 @@ func (s *sharedState) tryPreemption(
 	device := n.DeviceFor(p.Spec)
 	s.assumeNominated(p, n, device)
 
-	isNeeded := func(e Eviction) bool { return s.eng.IsNeededByPreemptor(s.lookupPod(e.Pod), p) }
+	// The members that this plan binds can go with their gang only in the next plan.
+	isNeeded := func(e Eviction) bool {
+		v := s.lookupPod(e.Pod)
+		key := gangKeyOf(v)
+		return plan.startedGangs[key] && s.missingMembers(s.gangs[key]) > 0 || s.eng.IsNeededByPreemptor(v, p)
+	}
 	violatesBudget := mode == PreemptWithinBudget && s.exceedsBudgetSince(savepoint)
 	if violatesBudget || slices.ContainsFunc(plan.Evict[evictions:], isNeeded) {
 		s.rollbackTo(savepoint)

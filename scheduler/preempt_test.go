@@ -115,6 +115,9 @@ func (w *oracle) expectedVictims(p Pod, budgets []Budget, within bool) (node str
 		}
 	}
 
+	if node == "" && p.Replaces != nil {
+		return w.expectedVictims(withoutReplaces(p), budgets, within)
+	}
 	return node, victims
 }
 

@@ -278,15 +278,20 @@ func (q *Queue) activateWokenAbove(priority int32) {
 }
 
 // Failed reports that a pod returned by Next is unschedulable. Changes that arrived during the attempt are taken into
-// account.
+// account. Report the other pods of Plan.Unplaced too: if a gang has failed, its members then wait together, and do not
+// each try the whole gang again.
 func (q *Queue) Failed(ref PodRef, why Diagnosis, now time.Time) {
 	e := q.pods[ref]
-	if e == nil || e.subQueue != inFlight {
+	if e == nil || e.subQueue != inFlight && !why.isForWholeGang {
 		return
+	}
+	if e.subQueue != inFlight { // the member in flight takes the changes during the attempt into account
+		q.moveToSubQueue(e, inFlight)
+		e.poppedAtEvent, e.updatedInFlight = q.eventSeq, false
 	}
 
 	missed := e.updatedInFlight || why.Feasible > 0 // with a feasible node, only the order of events kept it out
-	missed = missed || why.shortage != "" && q.eventSeq > e.poppedAtEvent
+	missed = missed || (why.shortage != "" || why.isForWholeGang) && q.eventSeq > e.poppedAtEvent
 	if why.dependsOnPods {
 		missed = missed || why.state.countPlaceable(&why, 1) > 0
 	} else {

@@ -155,17 +155,6 @@ func (s *sharedState) assumeStarted(p *engine.Pod) {
 	s.assumePodWithVolumes(p, p.Template, n, p.Device, s.chooseVolumesBeside(p, n, reserved))
 }
 
-// nominatedMembers returns the members of a gang that have a reservation, sorted.
-func (s *sharedState) nominatedMembers(key string) []*engine.Pod {
-	if s.eng.NomineesOfGang[key] == 0 {
-		return nil
-	}
-
-	members := slices.DeleteFunc(s.pendingMembers(key), func(p *engine.Pod) bool { return !s.isNominated(p) })
-	slices.SortFunc(members, func(a, b *engine.Pod) int { return comparePodRefs(podRefOf(a), podRefOf(b)) })
-	return members
-}
-
 // lacksReservations reports whether a gang would stay below its minimum even if all its nominated members started.
 func (s *sharedState) lacksReservations(key string) bool {
 	g := s.gangs[key]
@@ -199,19 +188,25 @@ func (s *sharedState) planReleases(plan *Plan, opts PlanOptions) {
 // releaseIfUnusable is for a pod whose turn has come. An earlier pod of the plan may have taken its room.
 func (s *sharedState) releaseIfUnusable(plan *Plan, p *engine.Pod, afterOthers bool) {
 	if s.isNominated(p) && !s.canUseNomination(p, afterOthers) {
-		s.planRelease(plan, p)
+		s.planReleaseOf(plan, p)
 	}
 }
 
+// planGangRelease ends the reservations of all members of a gang.
 func (s *sharedState) planGangRelease(plan *Plan, key string) {
-	for _, p := range s.nominatedMembers(key) {
-		s.planRelease(plan, p)
+	if s.eng.NomineesOfGang[key] > 0 {
+		s.planReleaseOf(plan, slices.SortedFunc(maps.Keys(s.gangMembers[key].pending), compareNominees)...)
 	}
 }
 
-func (s *sharedState) planRelease(plan *Plan, p *engine.Pod) {
-	plan.Release = append(plan.Release, nominationOf(p))
-	s.assumeNotNominated(p)
+// planReleaseOf ends the reservations that these pods have.
+func (s *sharedState) planReleaseOf(plan *Plan, pods ...*engine.Pod) {
+	for _, p := range pods {
+		if s.isNominated(p) {
+			plan.Release = append(plan.Release, nominationOf(p))
+			s.assumeNotNominated(p)
+		}
+	}
 }
 
 func nominationOf(p *engine.Pod) Placement { return Placement{podRefOf(p), p.Nominated, p.Device} }

@@ -73,8 +73,8 @@ func (c *queuedCluster) planReadyPods() {
 	for _, e := range plan.Evict {
 		c.victims = append(c.victims, e.Pod)
 	}
-	for _, ref := range batch {
-		c.queue.Failed(ref, plan.Unplaced[ref], c.now)
+	for ref, why := range plan.Unplaced {
+		c.queue.Failed(ref, why, c.now)
 	}
 }
 
@@ -158,6 +158,22 @@ func TestReservationKeepsItsDomains(t *testing.T) {
 					t.Error("the rival waits although the preemptor is gone")
 				}
 			})
+		}
+	}
+}
+
+// A replica's own spread keeps that of the replicas before it. Otherwise it would visit them all, and any change would
+// wake it.
+func TestOnlyALaxerSpreadIsHeldToAReservation(t *testing.T) {
+	for maxSkew, isHeld := range map[int32]bool{1: false, 2: true} {
+		c := newQueuedCluster(t, "a", "b")
+		c.add("preemptor", 10, spreadByZone(t))
+		c.run(time.Minute)
+
+		c.add("replica", 10, spreadByZone(t), func(p *Pod) { p.Spread[0].MaxSkew = maxSkew })
+		holder := c.eng.FindReservedDomains(c.lookupPod(PodRef{"lab", "replica"}).Template).Holder
+		if (holder != nil) != isHeld {
+			t.Errorf("with MaxSkew %d, the reservation closes a domain: %t", maxSkew, holder != nil)
 		}
 	}
 }
@@ -351,4 +367,20 @@ func TestEventOfOneMemberLeavesTheOthersAlone(t *testing.T) {
 	}
 	c.run(time.Minute)
 	c.expect(members, map[string]string{"m0": "n0"})
+}
+
+func TestMembersOfAFailedGangAreRetriedTogether(t *testing.T) {
+	const members = 10
+	c := newQueuedCluster(t)
+	must(t, c.SetGang(Gang{Namespace: "lab", Name: "g", Min: members}))
+	for i := range members {
+		c.add(fmt.Sprint("m", i), 0, func(p *Pod) { p.Gang = "g" })
+		c.run(time.Millisecond) // so their backoffs end at different times
+	}
+
+	c.setNode("n0", 8)
+	c.run(time.Minute)
+	if c.diagnoses > 3*members {
+		t.Errorf("%d members have got %d diagnoses", members, c.diagnoses)
+	}
 }

@@ -316,7 +316,7 @@ func (e *Engine) bestNodeOfClass(c *equivalenceClass) (*Node, int32) {
 			if !ok {
 				continue
 			}
-			v += cost * penaltyUnit
+			v += scoreOfPenalty(cost)
 		}
 
 		if best < 0 || v < least || v == least && e.nameRank[at] < e.nameRank[best] {
@@ -326,6 +326,9 @@ func (e *Engine) bestNodeOfClass(c *equivalenceClass) (*Node, int32) {
 
 	return e.nodeAndDevice(best, c.Spec)
 }
+
+// scoreOfPenalty returns a penalty's part of a score. It saturates, so that a node's and a cell's can be added.
+func scoreOfPenalty(cost int64) int64 { return min(cost, infeasible/penaltyUnit/2-1) * penaltyUnit }
 
 // nodeAndDevice returns the node in a slot (nil for -1) and the device for the spec's share on it.
 func (e *Engine) nodeAndDevice(slot int32, sp *Spec) (*Node, int32) {
@@ -388,5 +391,5 @@ func (e *Engine) filterAndScore(c *equivalenceClass, i int) int64 {
 		}
 	}
 
-	return e.objectiveScore(c.Spec, i) + cost*penaltyUnit
+	return e.objectiveScore(c.Spec, i) + scoreOfPenalty(cost)
 }

@@ -95,8 +95,8 @@ func (e *Engine) AddAntiAffinity(sp *Spec, m PodMatcher, topology string) {
 	}))
 }
 
-// AddPreferredAffinity penalizes, by weight, the domains that have no matching pod. A negative weight penalizes those
-// that have one.
+// AddPreferredAffinity penalizes, by weight, the domains that have no matching pod. A negative weight penalizes the
+// others, once for each such pod.
 func (e *Engine) AddPreferredAffinity(sp *Spec, m PodMatcher, topology string, weight int32) {
 	e.addConstraint(sp, podConstraint{
 		kind:    preferredAffinity,

@@ -314,7 +314,7 @@ func (e *Engine) bestPackedNode(c *equivalenceClass) (*Node, int32) {
 		cellPenalty[i] = 0
 		if c.positions != nil {
 			cost, ok := c.checkCell(&c.cells[i])
-			cellPenalty[i] = cost * penaltyUnit
+			cellPenalty[i] = scoreOfPenalty(cost)
 			if !ok {
 				cellPenalty[i] = infeasible
 			}

@@ -113,7 +113,7 @@ func (e *Engine) SelectNodeAmong(tmpl Template, nodes []*Node) (*Node, int32) {
 			if !ok {
 				continue
 			}
-			v += cost * penaltyUnit
+			v += scoreOfPenalty(cost)
 		}
 
 		if best < 0 || v < least || v == least && e.nameRank[n.slot] < e.nameRank[best] {
@@ -174,7 +174,7 @@ func (e *Engine) RankNodes(tmpl Template, limit int) (all []RankedNode) {
 			if !ok {
 				continue
 			}
-			v += cost * penaltyUnit
+			v += scoreOfPenalty(cost)
 		}
 
 		all = append(all, RankedNode{n, v / penaltyUnit, float64(v%penaltyUnit) / (1 << 30), v})

@@ -252,8 +252,10 @@ func (r *domainCounts) penaltyFor(pods int64) int64 {
 	switch {
 	case r.kind == softSpread:
 		return 10 * pods
-	case r.kind == preferredAffinity && (pods > 0) != (r.weight > 0):
-		return max(r.weight, -r.weight)
+	case r.weight < 0:
+		return -r.weight * pods
+	case pods == 0:
+		return r.weight
 	default:
 		return 0
 	}
