@@ -148,15 +148,25 @@ func (e *Engine) FilterNodeForPod(p *Pod, n *Node) (r Refusal) {
 // FitsPlacement reports whether the pod fits on the node, and its share on the device. Device 0 stands for any: the pod
 // asked for no share when it was planned.
 func (e *Engine) FitsPlacement(p *Pod, n *Node, device int32) (ok bool) {
-	e.withoutLowerNominations(p, n, func() {
+	check := func() {
 		ok = e.FilterNode(p.Template, n) == Refusal{} &&
 			(p.Spec.Share.Milli == 0 || device == 0 || n.deviceFits(p.Spec, device))
-	})
+	}
+
+	e.withoutLowerNominations(p, n, check)
+	if !ok && p.Spec.CountsOnOthers { // those of lower priority may even out what the other reservations do to a spread
+		e.withoutNominations(p, math.MinInt32, n, check)
+	}
 	return ok
 }
 
 // withoutLowerNominations calls f while the nominations of p and of pods of lower priority do not keep p off the node.
 func (e *Engine) withoutLowerNominations(p *Pod, n *Node, f func()) {
+	e.withoutNominations(p, p.Spec.Priority, n, f)
+}
+
+// withoutNominations is withoutLowerNominations for the pods below any priority.
+func (e *Engine) withoutNominations(p *Pod, below int32, n *Node, f func()) {
 	e.refreshDerivedState()
 	var suspended []*Pod
 	suspend := func(o *Pod) {
@@ -165,7 +175,7 @@ func (e *Engine) withoutLowerNominations(p *Pod, n *Node, f func()) {
 	}
 
 	for _, o := range slices.Clone(n.nominated) {
-		if o == p || o.Spec.Priority < p.Spec.Priority {
+		if o == p || o.Spec.Priority < below {
 			suspend(o)
 		}
 	}
@@ -174,7 +184,7 @@ func (e *Engine) withoutLowerNominations(p *Pod, n *Node, f func()) {
 		if _, isElsewhere := e.NominatedPods[p]; isElsewhere {
 			suspend(p)
 		}
-		for _, o := range e.NomineesBelow(p.Spec.Priority) {
+		for _, o := range e.NomineesBelow(below) {
 			if o.ReachesOtherNodes() {
 				suspend(o)
 			}
