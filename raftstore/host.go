@@ -15,6 +15,7 @@ import (
 type host interface {
 	Get(ctx context.Context, key string, opts ...ReadOption) (KV, error)
 	Watch(ctx context.Context, r Range, opts ...WatchOption) iter.Seq2[clusterparts.Event[KV], error]
+	History(ctx context.Context, r Range, from Revision, opts ...WatchOption) iter.Seq2[Batch, error]
 	Txn(ctx context.Context, t Txn) (TxnResult, error)
 	KeepAlive(ctx context.Context, id LeaseID) (LeaseInfo, error)
 	Revoke(ctx context.Context, id LeaseID) error

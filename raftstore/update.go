@@ -33,6 +33,8 @@ type Tx struct {
 	leases    map[string]LeaseID // of the stored keys that were read
 	subject   string             // the key of the running ForKey
 	followers []keyFollower
+
+	putTerms map[indexedPut][]string // belongs to update_index.go
 }
 
 // Revision is the revision that the transaction reads at. In a client it rises if that revision is compacted while the

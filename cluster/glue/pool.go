@@ -1,9 +1,7 @@
 package glue
 
 import (
-	"bytes"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"net/netip"
@@ -29,13 +27,18 @@ import (
 // After raftstore.ErrUnknownOutcome, repeat the call, on any node: an owner never gets a second value. Do that also
 // before you free the owner, since the first attempt could otherwise be applied after Free.
 //
-// Take, TakePrefix, Free and their Tx forms read all claims of the pool, and commit one at a time. AdmitService reads
-// only the claims that it tries, unless the pool is nearly full.
+// Take, TakePrefix, Free and their Tx forms commit one at a time, and cost the same however full the pool is. They keep
+// a [raftstore.Index] of the claims, so keep the Pool: its first call reads all claims. So does a call that comes after
+// the store has compacted the changes since the one before, or that finds the pool exhausted. AdmitService reads only
+// the claims that it tries, unless the pool is nearly full.
 type Pool struct {
 	store  table.Store
 	claims claimstore.Claims
 	cfg    service.PoolConfig
-	turn   chan struct{} // held during a call that reads all claims: two such calls would only conflict
+	turn   chan struct{} // held during a call that depends on all claims: two such calls would only conflict
+
+	index raftstore.Index
+	taken *service.Pool // the values that the index has seen claimed, each with its key as the owner
 }
 
 // NewPool returns the pool whose claims are the keys that begin with prefix, which must end in "/". Give each pool its
@@ -50,7 +53,8 @@ func NewPool(store table.Store, prefix string, cfg service.PoolConfig) (*Pool, e
 		errs.Addf("prefix", "is %q; must end in \"/\"", prefix)
 	}
 
-	_, cfgErr := service.NewPool(cfg)
+	cfg.Seed = 0 // with a seed, each transaction would try the same values
+	taken, cfgErr := service.NewPool(cfg)
 	if err := errors.Join(errs.Err(), cfgErr); err != nil {
 		return nil, err
 	}
@@ -58,9 +62,11 @@ func NewPool(store table.Store, prefix string, cfg service.PoolConfig) (*Pool, e
 	cfg.Prefixes = slices.Clone(cfg.Prefixes)
 	cfg.Retired = slices.Clone(cfg.Retired)
 	cfg.Others = nil // they are checked
-	cfg.Seed = 0     // with a seed, each transaction would try the same values
 
-	return &Pool{store: store, claims: claimstore.Claims{Prefix: prefix}, cfg: cfg, turn: make(chan struct{}, 1)}, nil
+	p := &Pool{store: store, claims: claimstore.Claims{Prefix: prefix}, cfg: cfg, turn: make(chan struct{}, 1)}
+	p.index = raftstore.Index{Prefix: prefix, Terms: p.listTerms, OnChange: p.noteTaken}
+	p.taken = taken
+	return p, nil
 }
 
 // Take returns owner's address in the family of the pool's first range, and allocates one if owner has none. The
@@ -211,7 +217,7 @@ func (p *Pool) takeClaim(
 		}
 	}
 
-	claim, err := p.claims.Take(tx, pool, owner, propose)
+	claim, err := p.claims.Take(tx, pool, owner, p.avoidingTaken(propose))
 	if err != nil {
 		return service.Claim{}, err
 	}
@@ -222,38 +228,4 @@ func (p *Pool) takeClaim(
 		tx.Put(kv.Key, kv.Value)
 	}
 	return claim, err
-}
-
-// findClaims returns the claims of owner. It reads the whole range, so the transaction conflicts with one that gives
-// the same owner another value.
-func (p *Pool) findClaims(tx *raftstore.Tx, owner string) (held []service.Claim) {
-	name := []byte(owner)
-	for kv := range tx.Range(raftstore.Range{Prefix: p.claims.Prefix}) {
-		// Decoding is the costly step, and JSON without escapes has the name as it is.
-		if !bytes.Contains(kv.Value, name) && !bytes.ContainsRune(kv.Value, '\\') {
-			continue
-		}
-
-		var claim service.Claim
-		err := json.Unmarshal(kv.Value, &claim)
-		if err == nil && claim.Owner == owner && kv.Key == p.claims.Prefix+claim.Key() {
-			held = append(held, claim)
-		}
-	}
-
-	return held
-}
-
-func (p *Pool) checkPrefixBits(tx *raftstore.Tx) error {
-	for kv := range tx.Range(raftstore.Range{Prefix: p.claims.Prefix, KeysOnly: true}) {
-		claimed, err := netip.ParsePrefix(strings.TrimPrefix(kv.Key, p.claims.Prefix))
-		if err == nil && claimed.Bits() != p.cfg.PrefixBits {
-			return &clusterparts.FieldError{
-				Object: "service.PoolConfig",
-				Path:   "PrefixBits",
-				Reason: fmt.Sprintf("is %d, but %v is claimed", p.cfg.PrefixBits, claimed),
-			}
-		}
-	}
-	return nil
 }

@@ -29,6 +29,12 @@ func (s storedClaim) isVoid(tx *raftstore.Tx, kv raftstore.KV) bool {
 	return errors.Is(err, raftstore.ErrNotFound) || err == nil && row.Create > kv.Mod
 }
 
+// MayBeVoid reports whether the value of a claim's key names a row with a TTL, with which the claim ends.
+func MayBeVoid(value []byte) bool {
+	var stored storedClaim
+	return json.Unmarshal(value, &stored) == nil && stored.Row != ""
+}
+
 // followRow makes the claims that their owner holds end together with the owner's row.
 func (c Claims) followRow(tx *raftstore.Tx, claims []service.Claim, row raftstore.KV) error {
 	for _, claim := range claims {
