@@ -4,6 +4,7 @@
 //   - [Advertise] and [Discover] let a store find its peers by gossip.
 //   - [Retire] and [Forget] remove a running or a lost machine from both.
 //   - [SchedulerNodes] and [NetworkNodes] turn the members of gossip into the nodes of the other parts.
+//   - [NetworkPods] ends a pod's readiness when its node stops or restarts.
 //   - [AvoidSuspects] steers traffic away from a member as soon as gossip suspects it.
 //   - A [Pool] keeps addresses and prefixes in the store, and gives services their virtual IPs and node ports.
 //   - [Schedule] runs the scheduler's loop on a table of your own type, under a leader's fence.

@@ -66,7 +66,8 @@ func (a *agent) reconcile(ctx context.Context, key string) (again time.Duration,
 		}
 	}
 
-	if row.Value.Addr == task.Addr {
+	task.Boot = a.members.Self().Boot
+	if row.Value.Addr == task.Addr && row.Value.Boot == task.Boot {
 		return recheckEvery, nil
 	}
 	return recheckEvery, a.publishAddr(ctx, task)
@@ -94,7 +95,7 @@ func (a *agent) publishAddr(ctx context.Context, task Task) error {
 
 	_, err := a.tasks.Update(ctx, task.Key(), func(stored *Task) error {
 		if stored.Node == a.name { // it may have been evicted meanwhile
-			stored.Addr = task.Addr
+			stored.Addr, stored.Boot = task.Addr, task.Boot
 		}
 		return nil
 	})

@@ -34,6 +34,8 @@ func (n *node) serveAPI(ctx context.Context) error {
 	handle(mux, "GET /store", func(*http.Request) (any, error) { return n.store.Stats(), nil })
 	handle(mux, "GET /leader", n.findLeader)
 	handle(mux, "POST /retire", n.requestRetirement)
+	handleWithin(mux, "POST /forget/{name}", retireTimeout, n.forgetOnRequest)
+	handle(mux, "GET /prefixes", n.listPrefixes)
 	return serveHTTP(ctx, listener, n.rejectWebPages(http.MaxBytesHandler(mux, maxBodyBytes)))
 }
 
@@ -65,7 +67,7 @@ func (n *node) putTask(ctx context.Context, task Task) (raftstore.Revision, erro
 
 	return n.tasks.Update(ctx, task.Key(), func(stored *Task) error {
 		if task.CPU > stored.CPU { // it may no longer fit its node
-			stored.Node, stored.Addr = "", netip.Addr{}
+			stored.Node, stored.Addr, stored.Boot = "", netip.Addr{}, ""
 		}
 		stored.Labels, stored.CPU = task.Labels, task.CPU
 		return nil
@@ -91,6 +93,10 @@ func handleTable[T clusterparts.Keyed](mux *http.ServeMux, path string, rows *ta
 	})
 }
 
+func (n *node) listPrefixes(r *http.Request) (any, error) {
+	return clusterparts.Collect(r.Context(), n.prefixes.Watch)
+}
+
 // findLeader returns the name of the node that runs the scheduler, or "".
 func (n *node) findLeader(r *http.Request) (any, error) {
 	for leader, err := range n.store.Observe(r.Context(), "scheduler") {
@@ -101,8 +107,12 @@ func (n *node) findLeader(r *http.Request) (any, error) {
 
 // handle serves the result of f as JSON.
 func handle(mux *http.ServeMux, pattern string, f func(*http.Request) (any, error)) {
+	handleWithin(mux, pattern, storeTimeout, f)
+}
+
+func handleWithin(mux *http.ServeMux, pattern string, timeout time.Duration, f func(*http.Request) (any, error)) {
 	mux.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) {
-		ctx, cancel := context.WithTimeout(r.Context(), storeTimeout)
+		ctx, cancel := context.WithTimeout(r.Context(), timeout)
 		defer cancel()
 
 		switch result, err := f(r.WithContext(ctx)); {

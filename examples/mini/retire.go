@@ -47,7 +47,7 @@ func (n *node) retire(ctx context.Context) error {
 		return fmt.Errorf("announcing the drain: %w", err)
 	}
 
-	err = n.awaitNoTasks(ctx)
+	err = n.awaitNoTasks(ctx, n.name)
 	if err != nil {
 		return fmt.Errorf("waiting for the tasks to move: %w", err)
 	}
@@ -64,12 +64,12 @@ func (n *node) retire(ctx context.Context) error {
 	return glue.Retire(ctx, n.store, n.members)
 }
 
-// awaitNoTasks returns once no row names this node.
-func (n *node) awaitNoTasks(ctx context.Context) error {
+// awaitNoTasks returns once no row names a node.
+func (n *node) awaitNoTasks(ctx context.Context, name string) error {
 	ctx, cancel := context.WithTimeout(ctx, retireTimeout)
 	defer cancel()
 
-	own := clusterparts.Map(n.tasks.Watch, func(t Task) (Task, bool) { return t, t.Node == n.name })
+	own := clusterparts.Map(n.tasks.Watch, func(t Task) (Task, bool) { return t, t.Node == name })
 	for {
 		left, err := clusterparts.Collect(ctx, own)
 		if err != nil || len(left) == 0 {

@@ -17,7 +17,7 @@ func (n *node) schedule(ctx context.Context, held *raftstore.Held) error {
 		Table: n.tasks,
 		Pod:   Task.forScheduler,
 		Bind:  func(t *Task, to scheduler.Placement) { t.Node = to.Node },
-		Evict: func(t *Task, _ string) { t.Node, t.Addr = "", netip.Addr{} },
+		Evict: func(t *Task, _ string) { t.Node, t.Addr, t.Boot = "", netip.Addr{}, "" },
 	}
 
 	return glue.Schedule(ctx, held, tasks, loop.Config{

@@ -3,7 +3,9 @@ package main
 import (
 	"context"
 	"fmt"
+	"maps"
 	"net/netip"
+	"slices"
 
 	"golang.org/x/sync/errgroup"
 
@@ -29,6 +31,7 @@ func (n *node) serveServices(ctx context.Context) error {
 		return fmt.Errorf("opening the proxy: %w", err)
 	}
 	defer balancer.Close()
+	defer n.withdrawOwnTasks(balancer, endpoints)
 
 	zone, err := dns.NewZone(dns.ZoneConfig{Origin: "cluster.local.", Logger: n.log})
 	if err != nil {
@@ -44,7 +47,7 @@ func (n *node) serveServices(ctx context.Context) error {
 	}
 	defer names.Close()
 
-	pods := clusterparts.Map(n.tasks.Watch, Task.forNetwork)
+	pods := glue.NetworkPods(n.tasks.Watch, n.members, Task.forNetwork, func(t Task) string { return t.Boot })
 	nodes := glue.NetworkNodes(n.members.Watch)
 
 	group, ctx := errgroup.WithContext(ctx)
@@ -61,6 +64,40 @@ func (n *node) serveServices(ctx context.Context) error {
 		return clusterparts.Follow(ctx, nil, clusterparts.In(nodes, endpoints.SetNode, endpoints.DeleteNode))
 	})
 	return group.Wait()
+}
+
+// withdrawOwnTasks takes this node's tasks out of the proxy's rules, which outlive the node while its tasks do not.
+func (n *node) withdrawOwnTasks(balancer *proxy.Proxy, endpoints *service.Tracker) {
+	if !balancer.Stats().Synced { // the rules are still those of the previous start
+		return
+	}
+
+	ctx, cancel := context.WithTimeout(context.Background(), storeTimeout)
+	defer cancel()
+
+	services, err := clusterparts.Collect(ctx, clusterparts.Map(endpoints.Watch, n.keepOtherNodes))
+	if err == nil {
+		err = balancer.Apply(ctx, slices.Collect(maps.Values(services)))
+	}
+	if err != nil {
+		n.log.Error("cannot take this node's tasks out of the proxy's rules", "error", err)
+	}
+}
+
+// keepOtherNodes also drops the endpoints of members that are down, since AvoidSuspects has ended.
+func (n *node) keepOtherNodes(s clusterparts.Service) (clusterparts.Service, bool) {
+	isGone := func(e clusterparts.Endpoint) bool {
+		member, isKnown := n.members.Member(e.Node)
+		return e.Node == n.name || isKnown && !member.State.Up()
+	}
+
+	s.Slices = slices.Clone(s.Slices) // the tracker shares them
+	for i, shared := range s.Slices {
+		slice := *shared
+		slice.Endpoints = slices.DeleteFunc(slices.Clone(slice.Endpoints), isGone)
+		s.Slices[i] = &slice
+	}
+	return s, true
 }
 
 // nameServer is where the tasks find DNS. It is no wildcard, since systemd-resolved has port 53 of 127.0.0.53.

@@ -26,7 +26,8 @@ type Task struct {
 	Labels clusterparts.Labels
 	CPU    int64      // in millicores
 	Node   string     // set by the scheduler
-	Addr   netip.Addr // set by that node, once the task runs
+	Addr   netip.Addr // set by that node, once the task listens
+	Boot   string     // set with Addr: the start of that node in which the task listens
 }
 
 func (t Task) forScheduler() (scheduler.Pod, bool) {

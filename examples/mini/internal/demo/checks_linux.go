@@ -89,6 +89,21 @@ func (s *site) checkTasks(ctx context.Context) error {
 	return nil
 }
 
+// checkPrefixes fails if a machine that does not run has a pod network.
+func (s *site) checkPrefixes(ctx context.Context) error {
+	var claims map[string]struct{ Owner string }
+	if err := s.anyMachine().get(ctx, "/prefixes", &claims); err != nil {
+		return err
+	}
+
+	for prefix, claim := range claims {
+		if s.running[claim.Owner] == nil {
+			return fmt.Errorf("%s still has %s", claim.Owner, prefix)
+		}
+	}
+	return nil
+}
+
 // askWeb makes a task look up the service and call it, and returns the name of the task that has answered.
 func (s *site) askWeb(ctx context.Context, from string) (string, error) {
 	t, err := s.findTask(ctx, from)

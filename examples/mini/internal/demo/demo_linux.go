@@ -32,11 +32,13 @@ func (s *site) steps() []step {
 		{"Five tasks are placed and run", s.createTasks, s.checkTasks},
 		{"A service's name and virtual IP lead to its three tasks", s.createService, s.checkService},
 		{"A stranger gets in too", nil, s.checkStrangerGetsIn},
+		{"A node restarts gracefully, and no request is lost", s.restartUnderLoad, s.checkTasks},
 		{"A policy shuts the stranger out, and lets the client in", s.createPolicy, s.checkPolicy},
-		{"The leader is killed, and the others run all tasks", s.killLeader, s.checkEverything},
 		{"All stop; one restarts alone, and answers DNS", s.restartAlone, s.checkNameWithoutMajority},
 		{"All restart at new addresses, and everything works", s.bootAll, s.checkEverything},
 		{"A running machine gets a new address, and everything works", s.renumberOne, s.checkEverything},
+		{"The leader is killed, and the others run all tasks", s.killLeader, s.checkEverything},
+		{"It is forgotten, its prefix is freed, and a new machine joins", s.replaceLost, s.checkEverything},
 		{"A machine retires, and the others run all tasks", s.retireOne, s.checkEverything},
 	}
 }

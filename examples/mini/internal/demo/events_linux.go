@@ -6,6 +6,7 @@ import (
 	"maps"
 	"net/http"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 
@@ -70,7 +71,12 @@ func (s *site) killLeader(ctx context.Context) error {
 // restartAlone stops the nodes cleanly, since a node that is killed amid writes waits for a majority.
 func (s *site) restartAlone(context.Context) error {
 	first := slices.Sorted(maps.Keys(s.running))[0]
-	if err := s.switchAllOff(os.Interrupt); err != nil {
+
+	// A graceful stop waits for members that are silent, so all must run, and none may be unplugged yet.
+	for _, m := range s.running {
+		m.stop(os.Interrupt)
+	}
+	if err := s.switchAllOff(os.Kill); err != nil {
 		return err
 	}
 	return s.boot(first, s.lastAddr)
@@ -85,6 +91,28 @@ func (s *site) renumberOne(context.Context) error {
 
 	m.addr = s.newAddr()
 	return m.net.AddAddr(box.Interface, m.addr)
+}
+
+// replaceLost forgets the machine that is off, checks that its prefix is free, and boots it with an empty disk.
+func (s *site) replaceLost(ctx context.Context) error {
+	lost := machineNames[slices.IndexFunc(machineNames, func(name string) bool { return s.running[name] == nil })]
+
+	m := s.anyMachine()
+	err := repeatUntilNil(ctx, func(ctx context.Context) error {
+		_, err := m.request(ctx, http.MethodPost, api+"/forget/"+lost, "")
+		return err
+	})
+	if err != nil {
+		return err
+	}
+
+	if err := repeatUntilNil(ctx, s.checkPrefixes); err != nil {
+		return err
+	}
+	if err := os.RemoveAll(filepath.Join(s.dir, lost)); err != nil {
+		return err
+	}
+	return s.boot(lost, m.addr.Addr())
 }
 
 // retireOne retires the machine of a task, and switches it off once its node has exited by itself.

@@ -79,7 +79,10 @@ func (s *site) boot(name string, seed netip.Addr) error {
 	if err != nil {
 		return err
 	}
+	return s.startNode(name, net, addr, seed)
+}
 
+func (s *site) startNode(name string, net *netns.NS, addr netip.Prefix, seed netip.Addr) error {
 	log, err := os.OpenFile(filepath.Join(s.dir, name+".log"), os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
 	if err != nil {
 		return err
