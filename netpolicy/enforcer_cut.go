@@ -153,12 +153,15 @@ func (e *Enforcer) judgeFlows(ctx context.Context, isBackground bool) error {
 
 	e.mu.Lock()
 	p, pending := e.applied, &e.flowWork
-	w := flowWork{inherited: pending.inherited, needsPrune: pending.needsPrune}
+	w := flowWork{inherited: pending.inherited}
+	if isBackground { // pruning lists all flows, and no caller needs it
+		w.needsPrune, pending.needsPrune = pending.needsPrune, false
+	}
 	if !e.isPartial && (isBackground || pending.isUrgent || len(w.inherited) > 0) {
 		w.all, w.ends, w.isUrgent = pending.all, pending.ends, pending.isUrgent
 		pending.all, pending.ends, pending.isUrgent = false, nil, false
 	}
-	pending.inherited, pending.needsPrune = nil, false
+	pending.inherited = nil
 	if !e.isPartial && pending.needsListing() {
 		e.cuts.wakeUp()
 	}

@@ -89,6 +89,7 @@ func TestUnusedAddressesAreForgotten(t *testing.T) {
 		must(t, e.Apply(t.Context(), mustNew(t, siteWorld(crowd))))
 	}
 
+	must(t, e.judgeFlows(t.Context(), true)) // as the background would
 	drift, err := e.Verify(t.Context())
 	must(t, err, e.Close())
 	if n := len(e.local.owners.last); n > minOwnersToPrune+200 || len(drift) > 0 || e.Stats().Repairs > 0 {
