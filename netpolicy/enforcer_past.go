@@ -114,7 +114,8 @@ func recordDeparture(e *Enforcer, a netip.Addr, groups []contentID, s *snapshot)
 	}
 }
 
-// writePast writes the facts and owners that no commit has taken along. No rule reads them, so the epoch stays.
+// writePast writes the facts and owners that no commit has taken along. A packet reads at most one of their elements
+// for each direction, so the epoch stays.
 func (e *Enforcer) writePast(ctx context.Context) error {
 	return e.owner.Do(ctx, func(ctx context.Context) error {
 		if e.elements == nil || e.owner.NeedsSync() { // the next commit writes everything

@@ -3,6 +3,7 @@ package netpolicy
 import (
 	"errors"
 	"fmt"
+	"net"
 	"net/netip"
 	"slices"
 	"syscall"
@@ -268,5 +269,67 @@ func TestFirstRulesSpareWhatANameMayAllow(t *testing.T) {
 		if want := name != "b.example"; deliversByte(near, far, want) != want {
 			t.Fatalf("with %s, the connection should pass: %v", name, want)
 		}
+	}
+}
+
+// sendOnly opens a UDP flow between two addresses that nobody answers.
+func (s *site) sendOnly(from, to netip.Addr, port uint16) (client, server net.Conn) {
+	target := netip.AddrPortFrom(to, port).String()
+	l, err := s.hosts[to].ListenPacket(s.t.Context(), "udp", target)
+	s.must(err)
+	client, err = s.hosts[from].DialContext(s.t.Context(), "udp", target)
+	s.must(err)
+
+	s.t.Cleanup(func() { client.Close(); l.Close() })
+	return client, l.(*net.UDPConn)
+}
+
+// A flow without a reply outlasts its name, its peer and a restart, but not its rule. No new flow gains from that.
+func TestUnansweredFlowsHaveAPast(t *testing.T) {
+	t.Parallel()
+	for family := range 2 {
+		s := newSite(t)
+		cfg := Config{NetNS: s.router.Path(), Node: "node1", AllowUnlistedAddrs: true}
+		web, metrics, remote := sitePod(0, "web"), sitePod(1, "x"), sitePod(2, "ok")
+		remote.Node = "node2"
+
+		e := openEnforcer(t, cfg)
+		apply := func(name, app string, pods ...clusterparts.Pod) {
+			s.must(e.Apply(t.Context(), newPolicies(t, siteWorld(pods...), Objects{
+				Policies:        []NetworkPolicy{admitting(t, "web", app)},
+				ClusterPolicies: []ClusterPolicy{allowDomainsOnly(t, name)},
+			})))
+		}
+		opener := func(port uint16) (expect func(when string, want bool)) {
+			out, outside := s.sendOnly(web.Addrs[family], metrics.Addrs[family], port)
+			in, inside := s.sendOnly(remote.Addrs[family], web.Addrs[family], port)
+			return func(when string, want bool) {
+				toName, fromPod := deliversByte(out, outside, want), deliversByte(in, inside, want)
+				if toName != want || fromPod != want {
+					t.Fatalf("family %d, %s: to the name: %v, from the pod: %v", family, when, toName, fromPod)
+				}
+			}
+		}
+
+		apply("a.example", "ok", web, remote)
+		s.must(e.Resolved(t.Context(), "a.example", metrics.Addrs, time.Hour))
+		expectOld, expectNew := opener(7000), opener(7001)
+		expectOld("at first", true)
+
+		expireAllNames(t, e)
+		apply("a.example", "ok", web)
+		expectOld("without the name and the pod", true)
+		expectNew("a new flow", false)
+		expectNew("its second datagram", false)
+
+		s.must(e.Close())
+		e = openEnforcer(t, cfg)
+		apply("a.example", "ok", web)
+		expectOld("after a restart", true)
+
+		apply("b.example", "no", web)
+		expectOld("without their rules", false)
+		apply("a.example", "ok", web)
+		expectOld("with their rules again", true)
 	}
 }

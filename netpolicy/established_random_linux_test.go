@@ -70,6 +70,7 @@ type flowRun struct {
 type openFlow struct {
 	Flow
 	client, server net.Conn
+	isOneWay       bool // UDP that the server never answers, so that conntrack does not call it established
 	wasForbidden   bool
 }
 
@@ -241,6 +242,7 @@ func (r *flowRun) openFlow() {
 		f.client, err = client.DialContext(ctx, "udp", f.Dst.String())
 		r.must(err)
 		f.server = replier{l.(*net.UDPConn), f.client.LocalAddr()}
+		f.isOneWay = r.g.chance(50)
 	} else {
 		l, err := server.Listen(ctx, "tcp", f.Dst.String())
 		r.must(err)
@@ -261,7 +263,10 @@ func (r *flowRun) openFlow() {
 }
 
 func (r *flowRun) expectData(f *openFlow, first, second net.Conn) {
-	if !deliversByte(first, second, true) || !deliversByte(second, first, true) {
+	if f.isOneWay {
+		first, second = f.client, f.server
+	}
+	if !deliversByte(first, second, true) || !f.isOneWay && !deliversByte(second, first, true) {
 		r.fail(f, "is allowed, but carries no data")
 	}
 
@@ -307,7 +312,9 @@ func (r *flowRun) check() {
 		if f.Proto == clusterparts.UDP || r.g.chance(50) {
 			r.seen["forbidden"]++
 			_, _ = f.client.Write([]byte("x"))
-			_, _ = f.server.Write([]byte("x"))
+			if !f.isOneWay {
+				_, _ = f.server.Write([]byte("x"))
+			}
 			probed = append(probed, f)
 		}
 	}

@@ -350,6 +350,7 @@ func withoutLocalSets(table *nft.Plan) *nft.Plan {
 	}
 	for _, f := range nft.IPFamilies {
 		table.Set(rules.PastSet(f).Name).Elements = nil
+		table.Set(rules.FormerSet(f).Name).Elements = nil
 	}
 	return table
 }

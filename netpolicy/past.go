@@ -202,22 +202,26 @@ func (h *addressPast) drainChanges() (changes []nft.ElementDelta) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 
-	var byFamily [len(nft.IPFamilies)]nft.ElementDelta
+	if len(h.inKernel) == 0 {
+		return nil
+	}
+
+	for _, f := range nft.IPFamilies {
+		changes = append(changes,
+			nft.ElementDelta{Set: new(rules.PastSet(f))}, nft.ElementDelta{Set: new(rules.FormerSet(f))})
+	}
+
 	for a, old := range h.inKernel {
-		d := &byFamily[nft.FamilyOf(a).Index]
-		d.Del = appendFactElements(d.Del, a, old, h.facts[a])
-		d.Add = appendFactElements(d.Add, a, h.facts[a], old)
+		now, i := h.facts[a], 2*nft.FamilyOf(a).Index
+		past, former := &changes[i], &changes[i+1]
+		past.Del = appendFactElements(past.Del, a, old, now)
+		past.Add = appendFactElements(past.Add, a, now, old)
+		former.Del = appendFormerElement(former.Del, a, old, now)
+		former.Add = appendFormerElement(former.Add, a, now, old)
 	}
 	h.inKernel = nil
 
-	for i, d := range byFamily {
-		if len(d.Del)+len(d.Add) > 0 {
-			d.Set = new(rules.PastSet(nft.IPFamilies[i]))
-			changes = append(changes, d)
-		}
-	}
-
-	return changes
+	return slices.DeleteFunc(changes, func(d nft.ElementDelta) bool { return len(d.Del)+len(d.Add) == 0 })
 }
 
 // fillSets adds the elements as of the last drainChanges to a compiled plan, so that later facts are no drift.
@@ -228,9 +232,20 @@ func (h *addressPast) fillSets(plan *nft.Plan) {
 	written := maps.Clone(h.facts)
 	maps.Copy(written, h.inKernel)
 	for a, facts := range written {
-		set := plan.Set(rules.SetPast + nft.FamilyOf(a).Suffix)
-		set.Elements = appendFactElements(set.Elements, a, facts, nil)
+		suffix := nft.FamilyOf(a).Suffix
+		past, former := plan.Set(rules.SetPast+suffix), plan.Set(rules.SetFormer+suffix)
+		past.Elements = appendFactElements(past.Elements, a, facts, nil)
+		former.Elements = appendFormerElement(former.Elements, a, facts, nil)
 	}
+}
+
+// appendFormerElement appends a if facts have a pod or name, and except has none.
+func appendFormerElement(elements []nft.Element, a netip.Addr, facts, except []fact) []nft.Element {
+	isOfPodOrName := func(f fact) bool { return !f.isUnjudged() }
+	if !slices.ContainsFunc(facts, isOfPodOrName) || slices.ContainsFunc(except, isOfPodOrName) {
+		return elements
+	}
+	return append(elements, nft.Element{Key: string(nft.Bytes(nil).Addr(a))})
 }
 
 func appendFactElements(elements []nft.Element, a netip.Addr, facts, except []fact) []nft.Element {

@@ -118,7 +118,8 @@ const (
 	StateNew         uint32 = 8
 	StateUntracked   uint32 = 64
 
-	StatusDNAT uint32 = 1 << 5
+	StatusConfirmed uint32 = 1 << 3
+	StatusDNAT      uint32 = 1 << 5
 )
 
 // LoadCt loads a field of the packet's conntrack entry. Addresses and ports are those of the original direction, before

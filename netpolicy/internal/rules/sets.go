@@ -16,6 +16,7 @@ const (
 	SetOwners   = "owners"   // address -> its last guarded pod, for the next process; no rule reads it
 	SetPast     = "past"     // address, a fact about its past (two numbers); likewise
 	SetGroups   = "groups"   // identity, index -> GroupsPerElement of its groups; likewise
+	SetFormer   = "former"   // the addresses that SetPast has a pod or name for; see unansweredFlowRule
 	SetHeld     = "held"     // the conntrack IDs of the TCP flows that were cut within HoldTime
 	SetPairs    = "pairs"    // identity, class -> 0, set of allowed ports
 	// The same for Admin and Baseline -> set of ports passed to the next tier, set of allowed ports.
@@ -59,6 +60,11 @@ func PastSet(f *nft.IPFamily) nft.Set {
 	return nft.Set{Name: SetPast + f.Suffix, Key: []nft.Type{f.AddrType, nft.TypeMark, nft.TypeMark}}
 }
 
+// FormerSet returns SetFormer of a family, without elements.
+func FormerSet(f *nft.IPFamily) nft.Set {
+	return nft.Set{Name: SetFormer + f.Suffix, Key: []nft.Type{f.AddrType}}
+}
+
 // GroupsPerElement is how many numbers a value of SetGroups holds. Its fields are declared as IPv6 addresses, because a
 // value has few fields and no type is longer.
 const GroupsPerElement = 12
@@ -93,7 +99,7 @@ func Sets() []nft.Set {
 			nft.Set{Name: SetSelf + f.Suffix, Key: []nft.Type{f.AddrType, f.AddrType}},
 			nft.Set{Name: SetPods + f.Suffix, Key: addr, Interval: true},
 			nft.Set{Name: SetNode + f.Suffix, Key: addr},
-			OwnerSet(f), PastSet(f))
+			OwnerSet(f), PastSet(f), FormerSet(f))
 
 		for d := range Directions {
 			for t := range Tiers {

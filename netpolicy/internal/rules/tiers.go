@@ -57,6 +57,7 @@ func (f family) directionChains(d Direction, t Target) (enter nft.Rule, chains [
 
 	denied := func(tier Tier, what string) nft.Chain {
 		return nft.Chain{Name: chain("-" + what + "-denied"), Rules: append([]nft.Rule{
+			f.unansweredFlowRule(d),
 			{ID: "class", Exprs: appendExprs(class(tier), nft.InSet(SetDenied, rClass))}, // its element counts
 		}, denyRules(ruleDenied, directionName(d), t)...)}
 	}
@@ -92,6 +93,21 @@ func (f family) directionChains(d Direction, t Target) (enter nft.Rule, chains [
 		Rules: denyRules(ruleSpoofed, LogSpoofed, t),
 	})
 	return enter, chains
+}
+
+// unansweredFlowRule spares a UDP flow that only the past of its peer allows, such as a name that has expired.
+//
+// Conntrack calls each datagram new until there is a reply, but it confirms an entry only once a packet has passed. So
+// such a flow was allowed, and it is revoked like an established one when it no longer is.
+func (f family) unansweredFlowRule(d Direction) nft.Rule {
+	peer := f.podAddr(1 - d)
+	exprs := nft.Concat(nft.MatchCtBits(nft.CtStatus, nft.StatusConfirmed), nft.MatchProto(nft.ProtoUDP),
+		nft.MatchNoCtBits(nft.CtMark, nft.MarkPolicyRevoked),
+		[]nft.Expr{peer(rAddr), nft.InSet(SetFormer+f.Suffix, rAddr)})
+	if d == Ingress { // a guarded pod's first datagram to its own namespace is confirmed before the input hook
+		exprs = append(exprs, peer(rAddr), peer(rAddr+f.Words), nft.NotInSet(SetSelf+f.Suffix, rAddr))
+	}
+	return nft.Rule{ID: "unanswered", Exprs: append(exprs, nft.Return)}
 }
 
 // loadClass loads the class of the pod whose policies apply in a direction.
