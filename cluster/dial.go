@@ -76,9 +76,9 @@ func (w *wiring) acceptForAddon(from string, args json.RawMessage) (func(context
 // backends, and so can any proxy on a node that has that addon.
 //
 // If NodeStatus.Gateway is set, network policies treat the connection as one from that pod, on whichever node the
-// destination runs. The error for a denied connection wraps a *netpolicy.DeniedError. A connection is
-// closed about a second after the policies have come to deny it. Without NodeStatus.Gateway, the
-// connection is the node's own, which always reaches the node's pods.
+// destination runs. The error for a denied connection wraps a *netpolicy.DeniedError. An open connection carries no
+// data while the policies deny it, and TCP is reset after 5 s of that. Without NodeStatus.Gateway, the connection is
+// the node's own, which always reaches the node's pods.
 //
 // In the mode Namespaces, a node that has just been opened waits up to 2 s for the policies. Until the node has them,
 // it reaches its own pods, and the other nodes decide for theirs. In the mode Loopback, it reaches all pods until then.

@@ -154,8 +154,8 @@ func (w *wiring) newTables(store table.Store) Tables {
 }
 
 // observePolicies passes a change of the policies to what applies them without the kernel.
-func (w *wiring) observePolicies() {
-	w.network.RecheckConns()
+func (w *wiring) observePolicies(addrs []netip.Addr, all bool) {
+	w.network.RecheckConns(addrs, all)
 	if w.agent != nil {
 		w.agent.FollowPolicies()
 	}

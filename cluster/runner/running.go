@@ -76,8 +76,8 @@ type Running struct {
 	Log io.Writer
 
 	// Network listens and dials as the pod: in its namespace, from its address, under its policies. Network also dials
-	// services by name, as cluster.Node.Dialer does. In the mode Loopback, a connection that it has dialled is closed
-	// about a second after the policies have come to deny it.
+	// services by name, as cluster.Node.Dialer does. In the mode Loopback, a connection that it has dialled carries
+	// no data while the policies deny it, and TCP is reset after 5 s of that.
 	Network clusterparts.Network
 	// NetNS is the path of the pod's network namespace until Run returns. NetNS is empty unless the mode is Namespaces.
 	NetNS string

@@ -2,6 +2,7 @@ package silence
 
 import (
 	"net"
+	"syscall"
 	"time"
 )
 
@@ -40,7 +41,7 @@ func newSensor(c net.Conn, dialTime time.Duration) sensor {
 	}
 
 	remote, isTCP := c.RemoteAddr().(*net.TCPAddr)
-	if _, isSocket := c.(*net.TCPConn); isSocket && isTCP && remote.IP.IsLoopback() {
+	if _, isSocket := c.(syscall.Conn); isSocket && isTCP && remote.IP.IsLoopback() {
 		return loopbackSensor{}
 	}
 

@@ -63,8 +63,9 @@ type Planes struct {
 	SeeNode func(name string, s state.NodeStatus)
 	// SeeGateway gets the addresses under which Policy has the node's own gateway, if any, after each Sync of Policy.
 	SeeGateway func([]netip.Addr)
-	// SeePolicies is called after SeeGateway, before WaitRevision counts that revision. It may be nil.
-	SeePolicies func()
+	// SeePolicies is called after SeeGateway, before WaitRevision counts that revision. It gets the addresses
+	// whose flows may have become forbidden, unless all may have. It may be nil.
+	SeePolicies func(addrs []netip.Addr, all bool)
 	// SeeLocalhostPorts gets the ports of this node's pods that are exposed with state.ExposeOptions.Localhost, and the
 	// sorted addresses of all gateways, before WaitRevision counts the revision that has changed them. It may be nil.
 	SeeLocalhostPorts func(ports map[netip.AddrPort]bool, gateways []netip.Addr)

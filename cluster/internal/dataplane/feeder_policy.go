@@ -27,6 +27,10 @@ type policyFeeder struct {
 	gatewaysChanged bool                    // since the last revision
 	localhost       localhostPorts
 
+	// These are the arguments of the next SeePolicies.
+	changedAddrs []netip.Addr
+	changedAll   bool
+
 	// The policies with egress rules or IP blocks are kept as they were written, since the labels of the resolver's
 	// namespace may change, and so may the gateways.
 	resolver        standIn
@@ -37,6 +41,7 @@ type policyFeeder struct {
 func newPolicyFeeder(p *Planes, podCount int) *policyFeeder {
 	return &policyFeeder{
 		Planes:          p,
+		changedAll:      true,
 		hasAddrs:        make(map[string]bool, podCount),
 		podsIn:          map[string]int{},
 		namespaces:      map[string]clusterparts.Namespace{},
@@ -60,6 +65,7 @@ func (f *policyFeeder) tableInputs(ctx context.Context, w Watches) []clusterpart
 
 func (f *policyFeeder) feedPod(key string, p *workload.Pod) (err error) {
 	f.localhost.setPod(key, p, f.Node)
+	f.noteChangedAddrs(p.Status.Addrs)
 
 	hadAddrs, had := f.hasAddrs[key]
 	f.hasAddrs[key] = len(p.Status.Addrs) > 0
@@ -75,6 +81,12 @@ func (f *policyFeeder) feedPod(key string, p *workload.Pod) (err error) {
 	}
 
 	return err
+}
+
+func (f *policyFeeder) noteChangedAddrs(addrs []netip.Addr) {
+	if !f.changedAll {
+		f.changedAddrs = append(f.changedAddrs, addrs...)
+	}
 }
 
 func (f *policyFeeder) withdrawPod(key string) error {
@@ -104,11 +116,13 @@ func (f *policyFeeder) countPods(namespace string, delta int) error {
 }
 
 func (f *policyFeeder) feedNamespace(ns clusterparts.Namespace) error {
+	f.changedAll = true
 	f.namespaces[ns.Name] = ns
 	return errors.Join(f.refreshNamespace(ns.Name), f.relabelResolver(ns))
 }
 
 func (f *policyFeeder) withdrawNamespace(name string) error {
+	f.changedAll = true
 	delete(f.namespaces, name)
 	return errors.Join(f.refreshNamespace(name), f.relabelResolver(implicitNamespace(name)))
 }
@@ -149,6 +163,7 @@ func (f *policyFeeder) relabelResolver(ns clusterparts.Namespace) (err error) {
 }
 
 func (f *policyFeeder) feedPolicy(p netpolicy.NetworkPolicy) error {
+	f.changedAll = true
 	if len(p.Egress) == 0 && !hasIngressBlocks(p) {
 		delete(f.policies, p.Key())
 		return f.Policy.SetPolicy(p)
@@ -159,11 +174,13 @@ func (f *policyFeeder) feedPolicy(p netpolicy.NetworkPolicy) error {
 }
 
 func (f *policyFeeder) withdrawPolicy(key string) error {
+	f.changedAll = true
 	delete(f.policies, key)
 	return f.Policy.DeletePolicy(key)
 }
 
 func (f *policyFeeder) feedClusterPolicy(p netpolicy.ClusterPolicy) error {
+	f.changedAll = true
 	f.localhost.setPolicy(p)
 
 	if len(p.Egress) == 0 {
@@ -176,6 +193,7 @@ func (f *policyFeeder) feedClusterPolicy(p netpolicy.ClusterPolicy) error {
 }
 
 func (f *policyFeeder) withdrawClusterPolicy(key string) error {
+	f.changedAll = true
 	f.localhost.deletePolicy(key)
 	delete(f.clusterPolicies, key)
 	return f.Policy.DeleteClusterPolicy(key)
@@ -185,7 +203,11 @@ func (f *policyFeeder) feedNode(ctx context.Context, i state.NodeInfo) (err erro
 	if f.Enforcer != nil && i.Name == f.Node { // a pod whose row has gone must not run on unguarded
 		err = f.Enforcer.SetPodPrefixes(ctx, slices.Concat(f.PodPrefixes, i.Status.Prefixes))
 	}
-	return errors.Join(err, f.Policy.SetMachine(i.ForNetwork(), f.listFurtherAddrs(i)), f.feedGateway(i))
+
+	node, further := i.ForNetwork(), f.listFurtherAddrs(i)
+	f.noteChangedAddrs(node.Addrs)
+	f.noteChangedAddrs(further)
+	return errors.Join(err, f.Policy.SetMachine(node, further), f.feedGateway(i))
 }
 
 // listFurtherAddrs adds the addresses that the pod network gives a machine to those that its node reports.
@@ -206,18 +228,21 @@ func (f *policyFeeder) listFurtherAddrs(i state.NodeInfo) []netip.Addr {
 }
 
 func (f *policyFeeder) withdrawNode(name string) error {
+	f.changedAll = true
 	return errors.Join(f.Policy.DeleteNode(name), f.feedGateway(state.NodeInfo{Name: name}))
 }
 
 func (f *policyFeeder) syncPolicies(rev uint64) error {
 	defer f.policyFed.Set(rev)
 
+	f.changedAll = f.changedAll || f.gatewaysChanged
 	f.reportLocalhostPorts()
 	err := errors.Join(f.extendBlocksToGateways(), f.Policy.Sync(rev))
 	f.SeeGateway(f.gateways[f.Node].pod.Addrs)
 	if f.SeePolicies != nil {
-		f.SeePolicies()
+		f.SeePolicies(f.changedAddrs, f.changedAll)
 	}
+	f.changedAddrs, f.changedAll = nil, false
 
 	return err
 }

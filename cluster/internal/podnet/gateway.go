@@ -48,7 +48,7 @@ func (n *Network) SetGatewayAddrs(addrs []netip.Addr) {
 	g.policies.Set(0)
 }
 
-// DialAsGateway connects if the policies admit the node's gateway, and closes the connection when they no longer do.
+// DialAsGateway connects if the policies admit the node's gateway, and stops the connection when they no longer do.
 func (n *Network) DialAsGateway(ctx context.Context, network, address string) (net.Conn, error) {
 	if n.admit == nil || n.cfg.Mode == state.SharedAddress { // no policy is enforced
 		return n.cfg.Network.DialContext(ctx, network, address)

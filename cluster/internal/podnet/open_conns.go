@@ -1,23 +1,18 @@
 package podnet
 
 import (
+	"maps"
 	"net"
 	"net/netip"
-	"slices"
 	"sync"
 	"time"
 
 	"github.com/clusterparts/clusterparts"
 )
 
-const (
-	// checkDelay is how soon open connections are compared with the policies after either has changed. One check
-	// covers all changes of that time.
-	checkDelay = 250 * time.Millisecond
-	// denialGrace is how long a connection stays that the policies deny. A closed one cannot be opened again, and a
-	// policy that denies all is often written just before its exceptions.
-	denialGrace = time.Second
-)
+// holdTime is how long a denied TCP connection is held before it is reset, as in netpolicy's rules. A reset cannot be
+// undone, and a policy that denies all is often written just before its exceptions.
+const holdTime = 5 * time.Second
 
 // dialedFlow is what the policies judge of a connection.
 type dialedFlow struct {
@@ -26,26 +21,31 @@ type dialedFlow struct {
 	protocol clusterparts.Protocol
 }
 
-// openConns closes the connections that the policies have come to deny, where no kernel cuts them. It has no timer
-// while nothing changes. It is safe for concurrent use.
+// ends returns the addresses as the policies have them.
+func (f dialedFlow) ends() [2]netip.Addr {
+	return [2]netip.Addr{f.from, f.to.Addr().Unmap().WithZone("")}
+}
+
+// openConns applies the policies to open connections, where no kernel does. A dial or a change costs only the flows
+// that it touches, and there is no timer unless one is denied. It is safe for concurrent use.
 type openConns struct {
-	isDenied func(dialedFlow) bool
+	isDenied func(dialedFlow) bool // is called under mu, so that no verdict overtakes a later one
 
-	mu       sync.Mutex
-	flows    map[dialedFlow]*flowConns
-	isDue    bool        // something has changed since the last check began
-	timer    *time.Timer // nil unless a check is scheduled or runs
-	checking sync.WaitGroup
-	closed   bool
+	mu        sync.Mutex
+	flows     map[dialedFlow]*openFlow
+	byAddr    map[netip.Addr]map[*openFlow]bool
+	held      map[*openFlow]bool
+	resetting sync.WaitGroup
+	closed    bool
 }
 
-type flowConns struct {
-	conns       []net.Conn
-	deniedSince time.Time // zero while it is allowed
+type openFlow struct {
+	dialedFlow
+	conns      map[*guardedConn]bool
+	resetTimer *time.Timer // nil unless it is TCP and held
 }
 
-// add returns what the caller is to use in place of c. It asks for a check, since the policies may have changed during
-// the dial, and since a check forgets the connections that their users have closed.
+// add returns what the caller is to use in place of c.
 func (o *openConns) add(flow dialedFlow, c net.Conn) net.Conn {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -53,105 +53,156 @@ func (o *openConns) add(flow dialedFlow, c net.Conn) net.Conn {
 	if o.closed {
 		return c
 	}
-	if o.flows == nil {
-		o.flows = map[dialedFlow]*flowConns{}
-	}
-	if o.flows[flow] == nil {
-		o.flows[flow] = &flowConns{}
+
+	f, isKnown := o.flows[flow]
+	if !isKnown {
+		f = o.addFlow(flow)
 	}
 
-	c = observeClose(c)
-	f := o.flows[flow]
-	f.conns, f.deniedSince = append(f.conns, c), time.Time{} // the policies have just admitted the flow
+	guarded := &guardedConn{Conn: c, isStream: flow.protocol == clusterparts.TCP}
+	guarded.forget = func() { o.forgetConn(f, guarded) }
+	f.conns[guarded] = true
 
-	o.isDue = true
-	o.scheduleCheck()
-	return c
+	if !isKnown || o.held[f] { // the policies may have changed during the dial
+		o.judge(f)
+	}
+	return guarded.forUser()
 }
 
-// recheck is called when the policies may have changed.
-func (o *openConns) recheck() {
+// addFlow needs mu.
+func (o *openConns) addFlow(flow dialedFlow) *openFlow {
+	if o.flows == nil {
+		o.flows, o.held = map[dialedFlow]*openFlow{}, map[*openFlow]bool{}
+		o.byAddr = map[netip.Addr]map[*openFlow]bool{}
+	}
+
+	f := &openFlow{dialedFlow: flow, conns: map[*guardedConn]bool{}}
+	o.flows[flow] = f
+	for _, a := range f.ends() {
+		if o.byAddr[a] == nil {
+			o.byAddr[a] = map[*openFlow]bool{}
+		}
+		o.byAddr[a][f] = true
+	}
+	return f
+}
+
+func (o *openConns) forgetConn(f *openFlow, c *guardedConn) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 
-	o.isDue = true
-	o.scheduleCheck()
+	delete(f.conns, c)
+	if len(f.conns) == 0 && o.flows[f.dialedFlow] == f {
+		o.removeFlow(f)
+	}
 }
 
-// scheduleCheck needs mu.
-func (o *openConns) scheduleCheck() {
-	if !o.isDue || o.timer != nil || len(o.flows) == 0 {
+// removeFlow needs mu. It returns the flow's connections.
+func (o *openConns) removeFlow(f *openFlow) (conns map[*guardedConn]bool) {
+	o.cancelReset(f)
+	delete(o.flows, f.dialedFlow)
+	delete(o.held, f)
+	for _, a := range f.ends() {
+		delete(o.byAddr[a], f)
+		if len(o.byAddr[a]) == 0 {
+			delete(o.byAddr, a)
+		}
+	}
+
+	conns, f.conns = f.conns, nil
+	return conns
+}
+
+// recheck judges all flows, or those of some addresses. The held ones are always among them, since a pod that has gone
+// may have taken its policies along.
+func (o *openConns) recheck(addrs []netip.Addr, all bool) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+
+	if all {
+		for _, f := range o.flows {
+			o.judge(f)
+		}
 		return
 	}
 
-	o.checking.Add(1)
-	o.timer = time.AfterFunc(checkDelay, func() {
-		defer o.checking.Done()
-		o.closeDenied()
+	touched := maps.Clone(o.held)
+	for _, a := range addrs {
+		maps.Copy(touched, o.byAddr[a])
+	}
+	for f := range touched {
+		o.judge(f)
+	}
+}
 
+// judge holds or releases a flow. It needs mu.
+func (o *openConns) judge(f *openFlow) {
+	isDenied := o.isDenied(f.dialedFlow)
+	if !isDenied && !o.held[f] {
+		return
+	}
+
+	for c := range f.conns {
+		c.setHeld(isDenied)
+	}
+
+	if !isDenied {
+		delete(o.held, f)
+		o.cancelReset(f)
+		return
+	}
+
+	o.held[f] = true
+	if f.protocol == clusterparts.TCP && f.resetTimer == nil {
+		o.scheduleReset(f)
+	}
+}
+
+// scheduleReset needs mu.
+func (o *openConns) scheduleReset(f *openFlow) {
+	var timer *time.Timer
+	o.resetting.Add(1)
+	timer = time.AfterFunc(holdTime, func() {
+		defer o.resetting.Done()
+
+		var conns map[*guardedConn]bool
 		o.mu.Lock()
-		defer o.mu.Unlock()
+		if f.resetTimer == timer { // otherwise it was cancelled too late to be stopped
+			conns = o.removeFlow(f)
+		}
+		o.mu.Unlock()
 
-		o.timer = nil
-		o.scheduleCheck()
+		for c := range conns {
+			c.reset()
+		}
 	})
+	f.resetTimer = timer
 }
 
-func (o *openConns) closeDenied() {
-	for _, flow := range o.beginCheck() {
-		for _, c := range o.noteVerdict(flow, o.isDenied(flow)) {
-			c.Close()
-		}
+// cancelReset needs mu.
+func (o *openConns) cancelReset(f *openFlow) {
+	if f.resetTimer != nil && f.resetTimer.Stop() {
+		o.resetting.Done()
 	}
+	f.resetTimer = nil
 }
 
-// beginCheck forgets the connections that have been closed, and returns the flows of the others.
-func (o *openConns) beginCheck() (flows []dialedFlow) {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-
-	o.isDue = false
-	for flow, f := range o.flows {
-		f.conns = slices.DeleteFunc(f.conns, isClosed)
-		if len(f.conns) == 0 {
-			delete(o.flows, flow)
-		} else {
-			flows = append(flows, flow)
-		}
-	}
-
-	return flows
-}
-
-// noteVerdict returns the connections to close.
-func (o *openConns) noteVerdict(flow dialedFlow, isDenied bool) []net.Conn {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-
-	switch f := o.flows[flow]; {
-	case f == nil: // o is closed
-	case !isDenied:
-		f.deniedSince = time.Time{}
-	case f.deniedSince.IsZero():
-		f.deniedSince, o.isDue = time.Now(), true
-	case time.Since(f.deniedSince) < denialGrace:
-		o.isDue = true
-	default:
-		delete(o.flows, flow)
-		return f.conns
-	}
-
-	return nil
-}
-
-// close leaves the connections to their users.
+// close resets the streams that are held, since nothing would release them. It leaves the others to their users.
 func (o *openConns) close() {
+	held := map[*guardedConn]bool{}
+
 	o.mu.Lock()
-	o.closed, o.flows = true, nil
-	if o.timer != nil && o.timer.Stop() {
-		o.checking.Done()
+	o.closed = true
+	for _, f := range o.flows {
+		isWaiting := f.resetTimer != nil
+		if conns := o.removeFlow(f); isWaiting {
+			maps.Copy(held, conns)
+		}
 	}
 	o.mu.Unlock()
 
-	o.checking.Wait()
+	for c := range held {
+		c.reset()
+	}
+	o.resetting.Wait()
 }

@@ -2,7 +2,7 @@
 // (sockets.go), their resolver (resolver.go, resolvconf.go) and, for Namespaces, their links (links_linux.go) and the
 // way to other nodes' pods (routes_linux.go, nodes_linux.go, vxlan*.go, carrier*.go). problems.go finds what keeps
 // traffic from them, and gateway.go makes the connections of the node's gateway, which localhost*.go leads on to a
-// pod's localhost. open_conns.go closes connections that policies deny.
+// pod's localhost. open_conns.go and guarded_conn.go stop the open connections that policies deny.
 package podnet
 
 import (

@@ -81,9 +81,9 @@ func (n *Network) isDenied(flow dialedFlow) bool {
 	return arePoliciesKnown && n.gateway.checkFlow(ctx, flow) != nil
 }
 
-// RecheckConns is called when the policies may have changed. It does not block. The connections of the gateway and of
-// [Network.Sockets] that they deny are closed about a second later.
-func (n *Network) RecheckConns() { n.conns.recheck() }
+// RecheckConns is called when the policies may have changed, for all addresses or for some. When it returns, the
+// connections of the gateway and of [Network.Sockets] that they deny are held: see [holdTime].
+func (n *Network) RecheckConns(addrs []netip.Addr, all bool) { n.conns.recheck(addrs, all) }
 
 // ForDialer returns where the node's Dialer connects: as the pod that the context names, or else as the node.
 func (n *Network) ForDialer() clusterparts.Network { return callerNetwork{n} }

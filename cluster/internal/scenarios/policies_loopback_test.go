@@ -2,9 +2,11 @@ package scenarios
 
 import (
 	"context"
+	"errors"
 	"io"
 	"net"
 	"net/netip"
+	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -163,19 +165,39 @@ func TestConnectionsOfFunctionsObeyNewPolicies(t *testing.T) {
 			t.Errorf("a UDP connection is a %T", datagrams)
 		}
 
-		time.Sleep(time.Minute)
-		must(n.Policies.Put(s.ctx, "default/db", isolateApp(t, "db")))(t)
-		time.Sleep(900 * time.Millisecond)
-		must(n.Policies.Delete(s.ctx, "default/db"))(t)
+		inForce := func(rev uint64, err error) { check(t, err); check(t, n.WaitRevision(s.ctx, rev)) }
+		expectHeld := func(why string) {
+			for _, c := range []net.Conn{direct, byService} {
+				check(t, c.SetDeadline(time.Now().Add(time.Second)))
+				if _, err := c.Write([]byte("x")); !errors.Is(err, os.ErrDeadlineExceeded) {
+					t.Errorf("denied by %s, a write returns %v", why, err)
+				}
+				check(t, c.SetDeadline(time.Time{}))
+			}
+		}
+
+		inForce(n.Policies.Put(s.ctx, "default/db", isolateApp(t, "db")))
+		expectHeld("a policy")
+		inForce(n.Policies.Delete(s.ctx, "default/db"))
 		time.Sleep(time.Minute)
 		if !isEchoed(direct) || !isEchoed(byService) {
 			t.Error("a brief denial has closed a connection")
 		}
 
-		must(n.Policies.Put(s.ctx, "default/db", isolateApp(t, "db")))(t)
-		time.Sleep(1500 * time.Millisecond)
-		if _, err := datagrams.Write([]byte("x")); err == nil || isEchoed(direct) || isEchoed(byService) {
-			t.Error("a denied connection is open")
+		fromClient := isolateApp(t, "db")
+		clients := must(clusterparts.ParseSelector("app=client"))(t)
+		fromClient.Ingress = []netpolicy.Rule{{Peers: []netpolicy.Peer{{Pods: clients}}}}
+		inForce(n.Policies.Put(s.ctx, "default/db", fromClient))
+		if !isEchoed(direct) {
+			t.Error("an allowed connection is held")
+		}
+
+		inForce(n.Pods.Put(s.ctx, "default/client", podOfApp("stranger", "client")))
+		expectHeld("a label")
+		time.Sleep(4 * time.Second)
+		inForce(n.Policies.Delete(s.ctx, "default/db"))
+		if isEchoed(direct) || isEchoed(byService) {
+			t.Error("a connection has outlasted a long denial")
 		}
 		if !isEchoed(other) {
 			t.Error("an allowed connection is closed")
