@@ -117,8 +117,9 @@ func (pm *peerManager) describeStop(ctx context.Context, began time.Time) autopi
 	stop := autopilot.DescribeStop(pm.localView(), began)
 	leader, isSelf := n.Leader()
 
-	// A leader that has just been cut off still agrees with itself, and no successor has heard of its stop.
-	isUnheard := isSelf && len(stop.Staying) == 0 && len(stop.Silent) > 0
+	// A leader that has just been cut off still agrees with itself. If the silent voters are a quorum, they may elect a
+	// successor that has not heard of this stop.
+	isUnheard := isSelf && 2*len(stop.Silent) > stop.Voters
 	stop.IsLearner, stop.LeaderAgrees = n.cfg.Learner, agrees && !isUnheard
 
 	isClosed := pm.life.isStopping()

@@ -41,6 +41,7 @@ func TestSequencesKeepThePromises(t *testing.T) {
 var pinnedSequences = []string{
 	"3/stop-follower,62s,kill-follower",
 	"4/kill-leader,62s,cut-all-17s,0s,stop-old",
+	"4/stop-standby,17s,kill-standby,0s,stop-old",
 	"5/cut-leader-4s,0s,stop-old",
 	"5/stop-old,0s,return,12s,stop-leader",
 	"3old3new/cut-all-7s,0s,stop-old",

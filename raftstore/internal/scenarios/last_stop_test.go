@@ -107,6 +107,6 @@ func TestRestartVoidsAShutdown(t *testing.T) {
 
 		time.Sleep(10 * time.Second)
 		d.Partition([]string{"n2"})
-		d.expectStop("n2", raftstore.ErrNoLeader, time.Minute, 62*time.Second)
+		d.expectStop("n2", raftstore.ErrNoLeader, time.Minute, longestStop)
 	})
 }

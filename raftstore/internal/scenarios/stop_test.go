@@ -17,6 +17,10 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/raftstoretest"
 )
 
+// longestStop is the minute of the handover, a second for its last attempt and the transfer of leadership, and a second
+// for each of Shutdown's two calls to silent members: who still saves, and that the node stops.
+const longestStop = 63 * time.Second
+
 func withVoters(n int) raftstoretest.Option {
 	return raftstoretest.Configure(func(c *raftstore.Config) { c.Voters, c.DeadAfter = n, time.Minute })
 }
@@ -126,8 +130,8 @@ func TestDeadStandbyDelaysOnlyAStopThatEndsTheQuorum(t *testing.T) {
 		}
 
 		d.expectStop("n0", nil, 0, 4*time.Second)
-		d.expectStop("n1", raftstore.ErrNoMajority, time.Minute, 62*time.Second)
-		d.expectStop("n2", raftstore.ErrNoLeader, time.Minute, 62*time.Second)
+		d.expectStop("n1", raftstore.ErrNoMajority, time.Minute, longestStop)
+		d.expectStop("n2", raftstore.ErrNoLeader, time.Minute, longestStop)
 	}, withVoters(3))
 }
 
@@ -197,7 +201,7 @@ func TestRestartVoidsWhatAStandbyHasSaid(t *testing.T) {
 		time.Sleep(10 * time.Second)
 
 		d.Partition([]string{leader, "n3"})
-		d.expectStop(followers[0], raftstore.ErrNoMajority, time.Minute, 62*time.Second)
+		d.expectStop(followers[0], raftstore.ErrNoMajority, time.Minute, longestStop)
 	}, withVoters(3))
 }
 
@@ -304,7 +308,7 @@ func TestStopAfterALostQuorumTriesUntilItsDeadline(t *testing.T) {
 			}
 
 			time.Sleep(20 * time.Second)
-			d.expectStop(d.running()[0], raftstore.ErrNoLeader, time.Minute, 62*time.Second)
+			d.expectStop(d.running()[0], raftstore.ErrNoLeader, time.Minute, longestStop)
 		})
 	}
 }
