@@ -14,10 +14,17 @@ const inventory = "until grep -qsx cat /proc/[0-9]*/comm; do sleep 0.01; done; "
 	"cat /proc/mounts; sort /proc/[0-9]*/comm; " +
 	"find . /var/lib /run /sys/fs/cgroup -type d; ls -A . /sys/class/net"
 
+// A write to a connection that its peer has reset raises SIGPIPE, which must not end the demo.
 func TestDemoPassesAndLeavesNothing(t *testing.T) {
 	scale.Gate(t)
 
-	expectNoTrace(t, "sandbox demo", "The demo has passed")
+	expectNoTrace(t, `touch said
+		sandbox demo >said 2>&1 &
+		until grep -q -e "^ok: " -e "^sandbox demo:" said; do sleep 0.1; done
+		busybox kill -PIPE $!
+		wait
+		cat said
+		rm said`, "The demo has passed")
 }
 
 // The signal goes to the whole process group, as a terminal sends it, while sandboxes run.

@@ -44,8 +44,13 @@ type Chapter struct {
 
 // Tell returns nil if all went as told. It leaves nothing on the machine, also if ctx ends.
 func (s *Story) Tell(ctx context.Context, chapters []Chapter) (err error) {
-	ctx, stop := signal.NotifyContext(ctx, syscall.SIGHUP, syscall.SIGPIPE) // these too must not skip the cleanup
+	ctx, stop := signal.NotifyContext(ctx, syscall.SIGHUP) // it too must not skip the cleanup
 	defer stop()
+
+	// Nor must SIGPIPE. Any socket can raise it, so only a failed write tells that the reader of Out is gone.
+	brokenPipes := make(chan os.Signal, 1)
+	signal.Notify(brokenPipes, syscall.SIGPIPE)
+	defer signal.Stop(brokenPipes)
 
 	if err := s.checkMachine(); err != nil {
 		return err
@@ -107,9 +112,13 @@ func isInstalled(program string) bool {
 
 func (s *Story) tellChapters(ctx context.Context, chapters []Chapter, began time.Time) error {
 	for _, chapter := range chapters {
-		fmt.Fprintf(s.Out, "\n== %s (at %.0f s)\n", chapter.Title, time.Since(began).Seconds())
+		_, err := fmt.Fprintf(s.Out, "\n== %s (at %.0f s)\n", chapter.Title, time.Since(began).Seconds())
+		if err != nil {
+			return fmt.Errorf("printing the story: %w", err)
+		}
+
 		ctx, cancel := context.WithTimeout(ctx, patience)
-		err := chapter.Tell(ctx)
+		err = chapter.Tell(ctx)
 		interrupted := errors.Is(ctx.Err(), context.Canceled)
 		cancel()
 

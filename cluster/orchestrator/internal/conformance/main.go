@@ -46,7 +46,8 @@ func main() {
 	flag.StringVar(&o.script, "sh", "", "run this `script` on the server of such a cluster, in place of tests")
 	flag.Parse()
 
-	ctx, _ := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM, syscall.SIGHUP, syscall.SIGPIPE)
+	ctx, _ := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM, syscall.SIGHUP)
+	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE) // it is no reason to stop, since any socket can raise it
 	if err := runSuite(ctx, o, flag.Args()); err != nil {
 		fmt.Fprintln(os.Stderr, "conformance:", err)
 		os.Exit(1)

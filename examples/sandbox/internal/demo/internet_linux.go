@@ -71,17 +71,12 @@ func greet(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 
-	// The server would write once more after the reset, and SIGPIPE interrupts the demo.
-	conn, _, err := http.NewResponseController(w).Hijack()
-	if err != nil {
-		return
-	}
-	defer conn.Close()
-
-	_, err = io.WriteString(conn, "HTTP/1.0 200 OK\r\n\r\n")
-	for err == nil {
+	for {
 		time.Sleep(50 * time.Millisecond)
-		_, err = io.WriteString(conn, strings.Repeat("more ", 100))
+		fmt.Fprint(w, strings.Repeat("more ", 100))
+		if http.NewResponseController(w).Flush() != nil {
+			return
+		}
 	}
 }
 
