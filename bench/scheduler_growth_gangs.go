@@ -18,7 +18,7 @@ var gangGrowthRows = []row{
 func gangGrowthRow(work string, preempt bool, ratio float64) row {
 	return row{
 		area:   "scheduler",
-		work:   "CPU of the loop, one gang of 5,000: " + work,
+		work:   "CPU of the loop, one gang of 5,000 that arrive 1 ms apart: " + work,
 		unit:   "ms",
 		peer:   "ours with 500",
 		target: ratioAtMost(ratio),

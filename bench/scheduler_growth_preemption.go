@@ -21,7 +21,7 @@ var preemptionGrowthRows = []row{
 func preemptionGrowthRow(work, kind string) row {
 	return row{
 		area:   "scheduler",
-		work:   "CPU of the loop, 5,000 preemptors on 5,000 nodes: " + work,
+		work:   "CPU of the loop, 5,000 preemptors on 5,000 nodes, 1 ms apart: " + work,
 		unit:   "ms",
 		peer:   "ours with 500",
 		target: ratioAtMost(20),

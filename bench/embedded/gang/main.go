@@ -20,6 +20,9 @@ import (
 
 const podsPerNode = 4
 
+// pause lets the loop plan after each pod, as when a controller creates them. One plan for all would hide that cost.
+const pause = time.Millisecond
+
 func main() {
 	members := flag.Int("members", 500, "the size of the gang; a multiple of 4")
 	preempt := flag.Bool("preempt", false, "give each member a full node, on which it needs one victim")
@@ -64,6 +67,7 @@ func run(members int, preempt bool, profile string) error {
 		member := newPod("member", i)
 		member.Gang, member.Priority = "job", 10
 		c.putPod(member)
+		time.Sleep(pause)
 	}
 	if err := c.awaitBindings(members); err != nil {
 		return err

@@ -51,6 +51,9 @@ var kinds = map[string]func(c *cluster, p *scheduler.Pod, i int){
 	},
 }
 
+// pause lets the loop plan after each pod, as when a controller creates them. One plan for all would hide that cost.
+const pause = time.Millisecond
+
 func main() {
 	nodes := flag.Int("nodes", 500, "the number of nodes, and of preemptors")
 	kind := flag.String("kind", "plain", "plain, apart, spread, affinity, volumes or budgets")
@@ -103,6 +106,7 @@ func run(nodes int, kind, profile string) error {
 	before := processCPUTime()
 	for _, p := range preemptors {
 		c.putPod(p)
+		time.Sleep(pause)
 	}
 	if err := c.awaitBindings(nodes); err != nil {
 		return err
