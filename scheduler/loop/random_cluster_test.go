@@ -3,6 +3,7 @@ package loop_test
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"math/rand"
 	"slices"
@@ -33,6 +34,8 @@ type simulation struct {
 	hasSuccessor bool // evicted pods are replaced
 	recovers     bool // a budget gets its allowance back once the victim is gone
 	isFlaky      bool // Provide and Bind fail at any time, and budgets lag behind evictions
+	isUnsure     bool // calls fail without saying whether they have written
+	awaitsPods   bool // the loop has AwaitPods
 
 	watched struct {
 		nodes   watch.Set[scheduler.Node]
@@ -48,13 +51,17 @@ type simulation struct {
 	stopLoop func()
 	oracle   promiseOracle
 
-	serial         int             // for names
-	hangs          map[string]bool // by node: its pods do not stop
-	stopping       []stoppingPod   // earliest first
-	lastActive     time.Time       // of the last write or call
-	evictFailsTill time.Time
-	bindFailsTill  time.Time
-	lateBudgets    []scheduler.Budget // stored, but not yet in the watch; oldest first
+	serial          int             // for names
+	hangs           map[string]bool // by node: its pods do not stop
+	stopping        []stoppingPod   // earliest first
+	lastActive      time.Time       // of the last write or call
+	evictFailsTill  time.Time
+	bindFailsTill   time.Time
+	lateBudgets     []scheduler.Budget // stored, but not yet in the watch; oldest first
+	lateTill        time.Time          // until then, the watches of pods and budgets deliver nothing
+	lateEvents      []func()           // what they hold back
+	doubted         map[string]string  // by pod: the node of its last Bind with an unknown outcome
+	hasLostEviction bool               // a call of Evict was lost, which the loop can learn only from AwaitPods
 
 	called chan struct{}
 	mu     sync.Mutex
@@ -67,7 +74,8 @@ type stoppingPod struct {
 	then func() // once the pod is gone
 }
 
-// loopCall is a call of the loop that waits for its response. One of the first three fields is set.
+// loopCall is a call of the loop that waits for its response. One of the first three fields is set,
+// except for AwaitPods.
 type loopCall struct {
 	volumes  []scheduler.VolumeChoice
 	bindings []loop.Binding
@@ -77,7 +85,12 @@ type loopCall struct {
 	result chan error
 }
 
-var errUnavailable = fmt.Errorf("the store is unavailable: %w", clusterparts.ErrNotWritten)
+const awaitOrder = "4"
+
+var (
+	errUnavailable = fmt.Errorf("the store is unavailable: %w", clusterparts.ErrNotWritten)
+	errTimeout     = errors.New("no response")
+)
 
 func (s *simulation) notef(format string, args ...any) {
 	s.log = append(s.log, time.Now().UTC().Format("15:04:05.0 ")+fmt.Sprintf(format, args...))
@@ -91,6 +104,8 @@ func (s *simulation) failf(format string, args ...any) {
 // restartLoop starts a loop with a new State.
 func (s *simulation) restartLoop() {
 	s.stopLoop()
+	s.catchUp()
+	s.hasLostEviction = false
 	s.notef("the loop starts")
 	s.oracle.noteRestart()
 
@@ -116,6 +131,9 @@ func (s *simulation) restartLoop() {
 		}
 	}
 
+	if s.awaitsPods {
+		cfg.AwaitPods = func(ctx context.Context) error { return s.call(ctx, &loopCall{order: awaitOrder}) }
+	}
 	if s.hasStorage {
 		cfg.Claims, cfg.Volumes, cfg.StorageClasses = w.claims.Watch, w.volumes.Watch, w.classes.Watch
 		cfg.Provide = func(ctx context.Context, choices []scheduler.VolumeChoice) error {
@@ -164,7 +182,9 @@ func (s *simulation) listCalls() []*loopCall {
 func (s *simulation) awaitLoop() {
 	if s.state != nil {
 		synctest.Wait()
-		s.oracle.checkDecisions()
+		if !s.isUnsure { // otherwise the State is no guide to what the loop has decided
+			s.oracle.checkDecisions()
+		}
 	}
 }
 
@@ -191,6 +211,10 @@ func (s *simulation) serveCalls() {
 
 		var err error
 		switch {
+		case c.order == awaitOrder:
+			s.catchUp()
+		case s.isUnsure && c.volumes == nil && s.rng.Intn(3) == 0:
+			err = s.loseCall(c)
 		case s.isFlaky && c.eviction.Node == "" && s.rng.Intn(4) == 0:
 			s.notef("the call for %s fails", c.order[1:])
 			s.bindFailsTill = time.Now()
@@ -211,13 +235,54 @@ func (s *simulation) serveCalls() {
 	}
 }
 
+// loseCall loses the request or the response of a call.
+func (s *simulation) loseCall(c *loopCall) error {
+	isApplied := s.rng.Intn(2) == 0
+	s.notef("the call for %s times out; it is applied: %v", c.order[1:], isApplied)
+	switch {
+	case c.bindings == nil && (!isApplied || s.evict(c.eviction) != nil):
+		s.hasLostEviction = true
+	case c.bindings != nil && isApplied:
+		_ = s.bind(c.bindings)
+	}
+
+	for _, b := range c.bindings {
+		s.doubted[b.Pod.String()] = b.Node
+	}
+	return errTimeout
+}
+
+// deliver passes an event to its watch, unless that is late.
+func (s *simulation) deliver(event func()) {
+	s.lateEvents = append(s.lateEvents, event)
+	if !time.Now().Before(s.lateTill) {
+		s.catchUp()
+	}
+}
+
+// catchUp delivers the late events.
+func (s *simulation) catchUp() {
+	for len(s.lateEvents) > 0 {
+		s.lateEvents[0]()
+		s.lateEvents = s.lateEvents[1:]
+		s.afterWrite()
+	}
+}
+
 // runFor serves the loop and stops terminating pods, while time passes.
 func (s *simulation) runFor(d time.Duration) {
 	for end := time.Now().Add(d); ; {
+		if !time.Now().Before(s.lateTill) {
+			s.catchUp()
+		}
 		s.serveCalls()
 		next := end
 		if len(s.stopping) > 0 && s.stopping[0].at.Before(end) {
 			next = s.stopping[0].at
+		}
+
+		if time.Now().Before(s.lateTill) && s.lateTill.Before(next) {
+			next = s.lateTill
 		}
 
 		switch {
@@ -252,14 +317,14 @@ func deleteRow[T, W any](s *simulation, rows map[string]T, watched *watch.Set[W]
 
 func (s *simulation) putPod(p scheduler.Pod) {
 	s.pods[p.Key()] = &p
-	s.watched.pods.Put(p.Key(), p, 0)
-	s.afterWrite()
+	s.deliver(func() { s.watched.pods.Put(p.Key(), p, 0) })
 }
 
 func (s *simulation) deletePod(key string) {
 	s.notef("%s is gone", key)
 	s.stopping = slices.DeleteFunc(s.stopping, func(p stoppingPod) bool { return p.key == key })
-	deleteRow(s, s.pods, &s.watched.pods, key)
+	delete(s.pods, key)
+	s.deliver(func() { s.watched.pods.Delete(key, 0) })
 }
 
 func (s *simulation) newName(prefix string) string {
@@ -292,8 +357,15 @@ func (s *simulation) bind(bindings []loop.Binding) error {
 	}
 
 	for _, b := range bindings {
-		if err := b.Check(*s.pods[b.Pod.String()]); err != nil && s.isAtomic {
+		p := s.pods[b.Pod.String()]
+		if p == nil {
+			return loop.ErrOutdated
+		}
+		if err := b.Check(*p); err != nil && s.isAtomic {
 			return err
+		}
+		if p.Node != "" { // as in the guide
+			return nil
 		}
 	}
 
@@ -314,6 +386,10 @@ func (s *simulation) evict(e loop.Eviction) error {
 	}
 	if time.Now().Before(s.evictFailsTill) {
 		return errUnavailable
+	}
+
+	if p := s.pods[e.Pod.String()]; p == nil || p.Node != e.Node {
+		return loop.ErrOutdated
 	}
 
 	p := *s.pods[e.Pod.String()]
@@ -384,8 +460,7 @@ func (s *simulation) changeAllowance(key string, by int32, disrupted ...string) 
 func (s *simulation) deliverBudget() {
 	b := s.lateBudgets[0]
 	s.lateBudgets = s.lateBudgets[1:]
-	s.watched.budgets.Put(b.Key(), b, 0)
-	s.afterWrite()
+	s.deliver(func() { s.watched.budgets.Put(b.Key(), b, 0) })
 }
 
 // terminate gives a pod its grace period, which never ends on a node that hangs.

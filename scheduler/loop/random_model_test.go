@@ -273,9 +273,20 @@ func (m model) meetsAffinity(p *scheduler.Pod) bool {
 	return true
 }
 
-// keepsSpread counts the pod's own domain in one model, and the emptiest domain in another.
+// keepsSpread counts the pod's own domain in one model, and the emptiest domain in another. A successor may count the
+// pod that it replaces, or not.
 func keepsSpread(p *scheduler.Pod, own, others model) bool {
+	if len(p.Replaces) > 0 {
+		plain, old := *p, &scheduler.Pod{Namespace: p.Namespace, Name: p.Replaces[0]}
+		plain.Replaces = nil
+		return keepsSpread(&plain, own, others) || keepsSpread(&plain, own.without(old), others.without(old))
+	}
+
 	for _, s := range p.Spread {
+		if s.Soft {
+			continue
+		}
+
 		least := math.MaxInt
 		for _, pods := range others.countByDomain(p, s) {
 			least = min(least, pods)
@@ -307,6 +318,22 @@ func (m model) countByDomain(p *scheduler.Pod, s scheduler.Spread) map[string]in
 		}
 	}
 	return counts
+}
+
+// penalty is how far a pod's Node misses its preference. A generated pod has at most one.
+func (m model) penalty(p *scheduler.Pod) int {
+	switch n := m.nodes[p.Node]; {
+	case len(p.PreferNodes) > 0 && !reaches(n, scheduler.Volume{Nodes: []scheduler.NodeTerm{p.PreferNodes[0].Term}}):
+		return 1
+	case len(p.PreferPods) > 0:
+		t := p.PreferPods[0].Term
+		return m.count(func(o *scheduler.Pod) bool {
+			return o.Ref() != p.Ref() && selects(p, t.Selector, o) && m.sameDomain(t.TopologyKey, p.Node, o.Node)
+		})
+	case len(p.Spread) > 0 && p.Spread[0].Soft:
+		return m.countByDomain(p, p.Spread[0])[n.Labels[p.Spread[0].TopologyKey]]
+	}
+	return 0
 }
 
 func (m model) runningMembers(gang string) []*scheduler.Pod {

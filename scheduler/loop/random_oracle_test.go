@@ -21,6 +21,8 @@ const (
 //  3. A reservation keeps pods of lower or equal priority out of what its pod needs. It attracts none.
 //  4. PreemptWithinBudget never exceeds a budget, and PreemptLower does only if no other victim would do.
 //  5. Where claims are watched, no pod is bound without its claim. Otherwise storage is ignored.
+//  6. A pod's preferences outrank the objective, and a successor keeps the spread without its predecessor if it can.
+//  7. An unknown outcome and a late watch overcommit no node and no budget, and strand no pod that has room.
 //
 // The oracle learns the loop's decisions from State.Pod, and judges them by the model.
 type promiseOracle struct {
@@ -123,6 +125,9 @@ func (o *promiseOracle) checkDecisions() {
 	for _, p := range placed {
 		o.s.notef("  %s is placed on %s", p.Key(), p.Node)
 		o.checkPlacement(p, placed)
+		if len(now.placed) == 1 && len(last.placed)+len(last.nominated)+len(now.nominated)+len(now.doomed) == 0 {
+			o.checkPreference(p)
+		}
 		if last.nominated[p.Key()] != nil {
 			o.checkNobodyOutranks(last)
 		}
@@ -170,6 +175,32 @@ func (o *promiseOracle) checkPlacement(p *scheduler.Pod, plan []*scheduler.Pod) 
 		_, exists := o.s.nodes[member.Node]
 		if gang.Required && exists && !o.s.sameDomain(gang.Within[len(gang.Within)-1], p.Node, member.Node) {
 			o.s.failf("%s is placed away from %s of its gang", p.Key(), member.Name)
+		}
+	}
+}
+
+// checkPreference judges the only decision that is under way.
+func (o *promiseOracle) checkPreference(p *scheduler.Pod) {
+	if p.Gang != "" || o.s.count(isTerminating) > 0 {
+		return
+	}
+
+	m, plain := o.s.model, *o.s.pods[p.Key()]
+	for _, name := range plain.Replaces {
+		m = m.without(&scheduler.Pod{Namespace: p.Namespace, Name: name})
+	}
+	plain.Replaces = nil
+	rated := o.s.model
+	if len(p.PreferPods) == 0 {
+		rated = m
+	}
+
+	chosen := placedOn(&plain, p.Node)
+	for name := range o.s.nodes {
+		other := placedOn(&plain, name)
+		isBetter := !keepsSpread(chosen, m, m) || rated.penalty(other) < rated.penalty(chosen)
+		if isBetter && o.s.findConflict(other) == "" && o.s.meetsAffinity(other) && keepsSpread(other, m, m) {
+			o.s.failf("promise 6: %s is placed on %s, and %s suits it better", p.Key(), p.Node, name)
 		}
 	}
 }
@@ -279,7 +310,15 @@ func (o *promiseOracle) checkBinding(p *scheduler.Pod) {
 	if o.s.hasStorage && len(p.Claims) > 0 && o.s.claims[p.Namespace+"/"+p.Claims[0]].Volume == "" {
 		o.s.failf("promise 5: %s is bound without a volume for its claim", p.Key())
 	}
-	if rule := o.s.findConflict(p); rule != "" {
+
+	m := o.s.model
+	if o.s.doubted[p.Key()] == p.Node && !o.s.awaitsPods { // a repeated call needs only its room
+		n := m.nodes[p.Node]
+		n.Unschedulable, n.Taints, p = false, nil, placedOn(p, p.Node)
+		m.nodes, m.quotas, p.NodeSelector = maps.Clone(m.nodes), nil, nil
+		m.nodes[p.Node] = n
+	}
+	if rule := m.findConflict(p); rule != "" {
 		o.s.failf("%s is bound against %s", p.Key(), rule)
 	}
 }
@@ -340,6 +379,9 @@ func (o *promiseOracle) checkRest() {
 		if s.hasStuckPods() { // a preemptor may wait for each node in turn
 			quiet += time.Duration(len(s.nodes)) * nominateFor
 		}
+		if s.lastActive.Before(s.lateTill) {
+			s.lastActive = s.lateTill
+		}
 		if time.Since(s.lastActive) >= quiet {
 			break
 		}
@@ -349,6 +391,14 @@ func (o *promiseOracle) checkRest() {
 		s.runFor(quiet - time.Since(s.lastActive))
 	}
 
+	if s.isUnsure {
+		o.last = o.readDecisions()
+		defer func() { o.last = decisions{} }()
+	}
+	if o.isHeldUpByDoubt() {
+		return
+	}
+
 	o.checkNobodyWaits()
 	if !s.hasStuckPods() {
 		o.checkPreemptorsStarted()
@@ -356,6 +406,16 @@ func (o *promiseOracle) checkRest() {
 	}
 	o.checkIdle()
 	o.noteChange()
+}
+
+// isHeldUpByDoubt reports whether a loop without AwaitPods may hold room or a budget for a call that had no effect.
+func (o *promiseOracle) isHeldUpByDoubt() bool {
+	for _, p := range o.last.placed {
+		if o.s.awaitsPods || o.s.doubted[p.Key()] != p.Node || o.s.findConflict(p) == "" {
+			o.s.failf("promise 7: %s holds room on %s, and is not bound", p.Key(), p.Node)
+		}
+	}
+	return len(o.last.placed) > 0 || o.s.hasLostEviction && !o.s.awaitsPods && len(o.s.budgets) > 0
 }
 
 // checkNobodyWaits does not rely on Plan, which may overlook a node or a victim.

@@ -17,19 +17,34 @@ import (
 
 // TestRandomChanges has apps with every kind of constraint compete for a few nodes. A round is a few changes, after
 // which the cluster becomes quiet. promiseOracle says what must hold.
-func TestRandomChanges(t *testing.T) { playSeeds(t, 2500, false) }
+func TestRandomChanges(t *testing.T) { playSeeds(t, 2500, func(*generator) {}) }
 
 // TestRandomChangesWithFlakyStore holds the loop to the same promises while calls fail and budgets lag.
-func TestRandomChangesWithFlakyStore(t *testing.T) { playSeeds(t, 500, true) }
+func TestRandomChangesWithFlakyStore(t *testing.T) {
+	playSeeds(t, 500, func(g *generator) { g.isFlaky = true })
+}
 
-func playSeeds(t *testing.T, seeds int, isFlaky bool) {
+// TestRandomChangesWithPreferences adds soft constraints and successors, which would change the pinned seeds above.
+func TestRandomChangesWithPreferences(t *testing.T) {
+	playSeeds(t, 500, func(g *generator) { g.has["preferences"], g.has["replaces"] = true, true })
+}
+
+// TestRandomChangesWithUnknownOutcomes loses requests and responses, and holds back the watches of pods and budgets.
+func TestRandomChangesWithUnknownOutcomes(t *testing.T) {
+	playSeeds(t, 500, func(g *generator) {
+		g.isUnsure, g.awaitsPods = true, g.rng.Intn(2) == 0
+		g.has["late watches"], g.has["preferences"], g.has["replaces"] = true, true, true
+	})
+}
+
+func playSeeds(t *testing.T, seeds int, configure func(*generator)) {
 	scale.Gate(t)
 
 	for seed := range scale.Seeds(t, seeds) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				g := newGenerator(t, int64(seed))
-				g.isFlaky = isFlaky
+				configure(g)
 				defer func() { g.stopLoop() }()
 
 				g.populate()
@@ -72,6 +87,7 @@ func newGenerator(t *testing.T, seed int64) *generator {
 			claims: map[string]scheduler.Claim{}, volumes: map[string]scheduler.Volume{}, hasStorage: rng.Intn(8) > 0,
 		},
 		t: t, rng: rng, stopLoop: func() {}, hangs: map[string]bool{}, called: make(chan struct{}, 1),
+		doubted:  map[string]string{},
 		preempt:  pickOne(rng, scheduler.PreemptLower, scheduler.PreemptWithinBudget),
 		isAtomic: rng.Intn(2) == 0, hasSuccessor: rng.Intn(2) == 0, recovers: rng.Intn(2) == 0,
 	}
@@ -176,6 +192,11 @@ func (g *generator) change() {
 	add("hangs", g.removeStuckPods)
 	add("outages", g.failEvictions, g.abandonPreemption, g.failBindings)
 	add("nodes", g.changeNode, g.changeNode)
+	add("replaces", g.replacePod)
+	if g.uses("late watches") {
+		g.lateTill = time.Now().Add(pickOne(g.rng, 500*time.Millisecond, 12*time.Second, 2*time.Minute))
+		g.notef("the watches are late until %s", g.lateTill.UTC().Format(time.TimeOnly))
+	}
 
 	pickOne(g.rng, changes...)()
 }
@@ -291,6 +312,19 @@ func (g *generator) newTemplate(app string, priority int32, replicas int) schedu
 		traits = append(traits, fmt.Sprint("spreads ", other, " by ", key))
 		p.Spread = []scheduler.Spread{{Selector: selectorOfApp(other), TopologyKey: key, MaxSkew: 1}}
 	}
+	if g.uses("preferences") {
+		key, value := g.pickDomain()
+		switch g.rng.Intn(3) {
+		case 0:
+			p.PreferNodes = []scheduler.PreferredNodes{{Weight: 1, Term: volumeAt("", "", key, value).Nodes[0]}}
+		case 1:
+			p.PreferPods = []scheduler.PreferredPods{{Weight: -100, Term: pickTerm("would avoid")[0]}}
+		default:
+			if p.Spread == nil {
+				p.Spread = []scheduler.Spread{{Selector: selectorOfApp(app), TopologyKey: key, MaxSkew: 1, Soft: true}}
+			}
+		}
+	}
 
 	if g.uses("devices") {
 		p.Share = scheduler.Share{Resource: "gpu", Milli: pickOne[int32](g.rng, 300, 500, 700)}
@@ -374,6 +408,20 @@ func (g *generator) submit(app string, priority int32, replicas int) {
 	}
 }
 
+// replacePod submits a successor. Chance removes the old pod.
+func (g *generator) replacePod() {
+	old := g.podsWhere(func(p *scheduler.Pod) bool { return isRunning(p) && p.Namespace != "z" && len(p.Claims) == 0 })
+	if len(old) == 0 {
+		return
+	}
+
+	p := pickOne(g.rng, old...)
+	successor := g.apps[p.Labels["app"]]
+	successor.Name, successor.Replaces = g.newName(p.Labels["app"]), []string{p.Name}
+	g.announce("%s is submitted, and replaces %s", successor.Key(), p.Name)
+	g.putPod(successor)
+}
+
 // addClaim adds a pod's claim if it is missing. The name of the claim begins with its class.
 func (g *generator) addClaim(p *scheduler.Pod) {
 	class, rest, _ := strings.Cut(p.Claims[0], "-")
@@ -430,6 +478,7 @@ func (g *generator) putBudget(name string, allowed int32) {
 		b.Selector = &clusterparts.Selector{}
 	}
 	g.announce("budget %s allows %d", b.Key(), b.Allowed)
+	g.catchUp() // the loop cannot keep to a limit that it does not know
 	putRow(g.simulation, g.budgets, &g.watched.budgets, b)
 }
 
