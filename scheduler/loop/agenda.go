@@ -29,21 +29,21 @@ func (a *agenda[K]) schedule(key K, at time.Time) {
 	heap.Push(&a.visits, visit[K]{key, at, a.seq})
 }
 
-// next returns the earliest visit, and false if there is none.
-func (a *agenda[K]) next() (visit[K], bool) {
+// next returns the earliest visit, or the zero visit.
+func (a *agenda[K]) next() visit[K] {
 	for len(a.visits) > 0 {
 		if v := a.visits[0]; a.nextFor[v.key].Equal(v.at) {
-			return v, true
+			return v
 		}
 		heap.Pop(&a.visits)
 	}
-	return visit[K]{}, false
+	return visit[K]{}
 }
 
 // takeDue removes a visit that is due, and returns its key.
 func (a *agenda[K]) takeDue(now time.Time) (key K, ok bool) {
-	v, ok := a.next()
-	if !ok || v.at.After(now) {
+	v := a.next()
+	if v.at.IsZero() || v.at.After(now) {
 		return key, false
 	}
 

@@ -25,10 +25,11 @@ type assumption struct {
 	fitsAt     uint64 // the loop's disturbances when the pod was last known to fit
 	hasChanged bool   // the watch has reported another value; the room may have been given away meanwhile
 
-	isInDoubt bool      // a call may have bound the pod, so its room is not free
-	isStored  bool      // a call has bound it
-	isFailing bool      // the calls have failed for ConfirmWithin, and none is under way
-	evictedAt time.Time // when Evict has succeeded for the pod, or zero
+	providedAt time.Time // when Provide has succeeded, or zero
+	isInDoubt  bool      // a call may have bound the pod, so its room is not free
+	isStored   bool      // a call has bound it
+	isFailing  bool      // the calls have failed for ConfirmWithin, and none is under way
+	evictedAt  time.Time // when Evict has succeeded for the pod, or zero
 }
 
 // bindCall is a call of Bind or CommitBindings, which is repeated until the watch shows its outcome.
@@ -60,6 +61,8 @@ func (l *loop) planBatch(now time.Time) (calls []*bindCall, more bool, err error
 
 	for _, c := range plan.Volumes {
 		l.unprovided[c.Claim] = c
+		l.unseenStorage[storageKey{claim: c.Claim}] = true
+		l.unseenStorage[storageKey{volume: c.Volume}] = c.Volume != ""
 	}
 
 	l.recordVictims(&plan)
@@ -224,6 +227,7 @@ func (l *loop) bindPods(ctx context.Context, call *bindCall, binds []Binding) {
 	defer l.mu.Unlock()
 
 	call.tries, call.err, call.endedAt, call.firstEndedAt = call.tries+1, err, now, cmp.Or(call.firstEndedAt, now)
+	awaitsStorage := slices.ContainsFunc(binds, l.awaitsStorage)
 	for _, b := range binds {
 		switch a := b.assumption; {
 		case b.isSettled():
@@ -231,7 +235,9 @@ func (l *loop) bindPods(ctx context.Context, call *bindCall, binds []Binding) {
 			a.isInDoubt, a.isStored = true, true
 			l.queue.Done(b.Pod)
 		case errors.Is(err, clusterparts.ErrNotWritten) && !a.isInDoubt:
-			l.releasePlacement(b.Placement, now)
+			if !awaitsStorage {
+				l.releasePlacement(b.Placement, now)
+			}
 		default:
 			a.isInDoubt, a.isFailing = true, now.Sub(call.firstEndedAt) >= l.cfg.ConfirmWithin
 			l.reviewNode(b.Node)
@@ -239,9 +245,6 @@ func (l *loop) bindPods(ctx context.Context, call *bindCall, binds []Binding) {
 	}
 
 	l.scheduleRepeat(call, now)
-	if err != nil {
-		l.queue.Event(l.state.Changed())
-	}
 }
 
 // isSettled reports whether the pod is confirmed, deleted or released. The caller holds mu.
@@ -301,7 +304,7 @@ func (l *loop) prepareRepeat(b Binding, now time.Time) bool {
 		return false
 	}
 
-	if pod := l.seen[b.Pod]; l.cfg.AwaitPods == nil && pod.Pending() { // it has its room as it is now
+	if pod := l.seen[b.Pod]; a.isInDoubt && l.cfg.AwaitPods == nil && pod.Pending() { // it has its room as it is now
 		a.planned, a.hasChanged = pod, false
 	}
 	a.isFailing = false
@@ -315,7 +318,6 @@ func (l *loop) releaseUnsettled(binds ...Binding) {
 			l.releasePlacement(b.Placement, time.Now())
 		}
 	}
-	l.queue.Event(l.state.Changed())
 	l.wakeScheduler()
 }
 
@@ -341,30 +343,17 @@ func (l *loop) releasePreemptedMembers(binds []Binding) (rest []Binding) {
 	return rest
 }
 
-func (l *loop) storeBindings(ctx context.Context, binds []Binding) (err error) {
+func (l *loop) storeBindings(ctx context.Context, binds []Binding) error {
 	for _, b := range binds { // the call may have waited long for a worker
 		if err := b.check(nil); err != nil {
 			return err
 		}
 	}
 
-	expected := l.expectStorage(binds)
-	var provided []scheduler.VolumeChoice
-	defer func() {
-		if err != nil { // releasing the pods frees their volumes, which must not look available
-			l.awaitStorage(ctx, provided, expected)
-		}
-		for key := range expected {
-			l.endExpectation(key)
-		}
-	}()
-
 	for _, b := range binds {
-		if err := l.provideVolumes(ctx, b.assumption.volumes); err != nil {
+		if err := l.provideVolumes(ctx, b.assumption); err != nil {
 			return fmt.Errorf("providing volumes: %w; for the pod, %w", err, clusterparts.ErrNotWritten)
 		}
-		provided = append(provided, b.assumption.volumes...)
-		b.assumption.volumes = nil // a repeated call does not provide them again
 	}
 
 	if l.cfg.CommitBindings != nil {
@@ -373,18 +362,32 @@ func (l *loop) storeBindings(ctx context.Context, binds []Binding) (err error) {
 	return l.cfg.Bind(ctx, binds[0].Placement)
 }
 
-func (l *loop) provideVolumes(ctx context.Context, volumes []scheduler.VolumeChoice) error {
-	if len(volumes) == 0 {
+func (l *loop) provideVolumes(ctx context.Context, a *assumption) error {
+	if len(a.volumes) == 0 || !a.providedAt.IsZero() {
 		return nil
 	}
-	if err := l.cfg.Provide(ctx, volumes); err != nil {
+	if err := l.cfg.Provide(ctx, a.volumes); err != nil {
 		return err
 	}
 
-	for _, c := range volumes {
-		l.markProvided(c.Claim)
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	a.providedAt = time.Now()
+	for _, c := range a.volumes {
+		delete(l.unprovided, c.Claim)
 	}
 	return nil
+}
+
+// storageKey names a claim or a volume. One field is set.
+type storageKey struct{ claim, volume string }
+
+// awaitsStorage reports whether a release would make what was provided for a pod look available. The caller holds mu.
+func (l *loop) awaitsStorage(b Binding) bool {
+	isLate := func(c scheduler.VolumeChoice) bool {
+		return l.unseenStorage[storageKey{claim: c.Claim}] || l.unseenStorage[storageKey{volume: c.Volume}]
+	}
+	return time.Since(b.assumption.providedAt) < l.cfg.ConfirmWithin && slices.ContainsFunc(b.assumption.volumes, isLate)
 }
 
 // releasePlacement frees the room of a pod that was not bound, and retries the pod. The caller holds mu.
@@ -402,11 +405,4 @@ func (l *loop) releasePlacement(p scheduler.Placement, now time.Time) {
 
 	l.queue.Add(p.Pod, l.seen[p.Pod].Priority, false)
 	l.queue.Retry(p.Pod, now)
-}
-
-// markProvided records that a claim no longer needs a call of Provide.
-func (l *loop) markProvided(claim string) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	delete(l.unprovided, claim)
 }

@@ -18,8 +18,8 @@ func (l *loop) watchedInputs() []clusterparts.Input {
 	all = appendOptionalInput(l, all, "namespace", l.cfg.Namespaces, l.state.SetNamespace, l.state.DeleteNamespace)
 	all = appendOptionalInput(l, all, "budget", l.cfg.Budgets, l.onBudgetSet, l.onBudgetDeleted)
 	all = appendOptionalInput(l, all, "quota", l.cfg.Quotas, l.state.SetQuota, l.state.DeleteQuota)
-	all = appendOptionalInput(l, all, "volume", l.cfg.Volumes, l.onVolumeSet, l.state.DeleteVolume)
-	all = appendOptionalInput(l, all, "claim", l.cfg.Claims, l.onClaimSet, l.state.DeleteClaim)
+	all = appendOptionalInput(l, all, "volume", l.cfg.Volumes, l.onVolumeSet, l.onVolumeDeleted)
+	all = appendOptionalInput(l, all, "claim", l.cfg.Claims, l.onClaimSet, l.onClaimDeleted)
 	all = appendOptionalInput(l, all, "storage class",
 		l.cfg.StorageClasses, l.state.SetStorageClass, l.state.DeleteStorageClass)
 	return appendOptionalInput(l, all, "gang", l.cfg.Gangs, l.onGangSet, l.onGangDeleted)
@@ -55,10 +55,34 @@ func (l *loop) disturb(change func() error) error {
 
 func (l *loop) onClaimSet(c scheduler.Claim) error {
 	if c.Volume != "" {
-		l.markProvided(c.Key())
-		defer l.endExpectation(storageKey{claim: c.Key()})
+		defer l.settleStorage(storageKey{claim: c.Key()})
 	}
 	return l.state.SetClaim(c)
+}
+
+func (l *loop) onClaimDeleted(key string) error {
+	defer l.settleStorage(storageKey{claim: key})
+	return l.state.DeleteClaim(key)
+}
+
+func (l *loop) onVolumeSet(v scheduler.Volume) error {
+	if v.Claim != "" {
+		defer l.settleStorage(storageKey{volume: v.Name})
+	}
+	return l.state.SetVolume(v)
+}
+
+func (l *loop) onVolumeDeleted(name string) error {
+	defer l.settleStorage(storageKey{volume: name})
+	return l.state.DeleteVolume(name)
+}
+
+// settleStorage records that the watch has shown a claim or a volume bound or deleted.
+func (l *loop) settleStorage(key storageKey) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	delete(l.unprovided, key.claim)
+	delete(l.unseenStorage, key)
 }
 
 func (l *loop) onGangSet(g scheduler.Gang) error {

@@ -102,7 +102,7 @@ type loop struct {
 	waitingDrains  map[string]scheduler.PodRef      // by node: the first pod that waits for a budget
 	budgetExpiries agenda[string]                   // of the budgets with a charge that expires
 
-	expectedStorage map[storageKey]chan struct{} // see expectStorage
+	unseenStorage map[storageKey]bool // planned, but not yet bound in its watch
 }
 
 func newLoop(cfg Config) (*loop, error) {
@@ -152,7 +152,7 @@ func newLoop(cfg Config) (*loop, error) {
 		unread:         validation.NewRejections(cfg.Logger, "scheduler: object counts without some of its fields"),
 		names:          newSchedulerNames(cfg.SchedulerNames, state.Profiles(), cfg.Logger),
 
-		expectedStorage: map[storageKey]chan struct{}{},
+		unseenStorage: map[storageKey]bool{},
 	}, nil
 }
 
@@ -278,7 +278,7 @@ func (l *loop) afterWatch(ctx context.Context, ended time.Time, f func()) {
 		l.mu.Lock()
 		f()
 		l.mu.Unlock()
-		_ = l.requeueAfterChange(nil)
+		l.wakeScheduler()
 	}
 }
 
@@ -291,21 +291,12 @@ func (l *loop) timeUntilNextWork(now time.Time) time.Duration {
 		}
 	}
 
-	if at, ok := l.queue.NextWake(now); ok && l.calls < l.cfg.Batch { // otherwise a finishing worker wakes the loop
+	sooner(l.budgetExpiries.next().at)
+	if l.calls < l.cfg.Batch { // otherwise a finishing worker wakes the loop
+		at, _ := l.queue.NextWake(now)
 		sooner(at)
+		sooner(l.agenda.next().at)
+		sooner(l.repeats.next().at)
 	}
-
-	if v, ok := l.agenda.next(); ok && l.calls < l.cfg.Batch {
-		sooner(v.at)
-	}
-
-	if v, ok := l.budgetExpiries.next(); ok {
-		sooner(v.at)
-	}
-
-	if v, ok := l.repeats.next(); ok && l.calls < l.cfg.Batch {
-		sooner(v.at)
-	}
-
 	return max(next.Sub(now), 0)
 }
