@@ -121,6 +121,33 @@ func TestFailingBindBlocksNoOtherPod(t *testing.T) {
 	}
 }
 
+func TestUnconfirmedPodLeavesALostNode(t *testing.T) {
+	for _, lostAfter := range []time.Duration{0, Never} {
+		synctest.Test(t, func(t *testing.T) {
+			c := &fakeCluster{}
+			c.bind = func(to scheduler.Placement) error {
+				c.hidden = to.Node == "lost"
+				return nil
+			}
+			c.putNode("lost", 1)
+			c.putPod("a", 1)
+			c.markSynced()
+
+			cfg := c.config()
+			cfg.LostAfter = lostAfter
+			runLoop(t, cfg, func() {
+				advanceTime(time.Second)
+				c.putNode("n", 1)
+				c.nodes.Delete("lost", 0)
+				advanceTime(2 * time.Minute)
+				if c.nodeOf("a") != "n" {
+					t.Errorf("with LostAfter %v, the pod stays pending", lostAfter)
+				}
+			})
+		})
+	}
+}
+
 func TestBindingOutlastsAWatchThatIsBehind(t *testing.T) {
 	for name, isReported := range map[string]bool{"reported late": true, "never reported": false} {
 		t.Run(name, func(t *testing.T) {

@@ -134,8 +134,10 @@ func isDrain(t scheduler.Taint) bool {
 func (l *loop) isReadyToEvict(due dueEviction, now time.Time) bool {
 	last, a := l.evicting[due.Pod], l.assumed[due.Pod]
 
-	// If neither Bind nor AwaitPods tells whether a pod is on its node, only Evict can free its room.
-	isStuck := a != nil && a.isFailing && !a.isStored && a.evictedAt.IsZero() && l.cfg.AwaitPods == nil
+	// If neither Bind nor AwaitPods tells whether a pod is on its node, only Evict can free its room. After a
+	// success the watch will tell, unless it has skipped the binding, which cannot be repeated on a lost node.
+	isStuck := a != nil && l.cfg.AwaitPods == nil && a.isFailing && a.evictedAt.IsZero() &&
+		(!a.isStored || due.reason == NodeLost)
 	switch {
 	case a != nil && !isStuck, last != nil && last.retryAt.IsZero():
 		return false // the watch's confirmation, or the end of the call, brings the next visit
