@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -16,6 +17,9 @@ func TestErrorsNameKeyAndCondition(t *testing.T) {
 				t.Helper()
 				if !errors.Is(err, kind) || !strings.HasPrefix(err.Error(), kind.Error()+": "+text) {
 					t.Errorf("%v, want %v: %s", err, kind, text)
+				}
+				if errors.Is(err, raftstore.ErrConflict) && !errors.Is(err, clusterparts.ErrNotWritten) {
+					t.Errorf("%v does not match ErrNotWritten", err)
 				}
 			}
 		}
