@@ -6,45 +6,45 @@ import (
 )
 
 // agenda says when to visit which node, budget or call, so that a cycle costs nothing for those that only wait.
-type agenda[K comparable] struct {
-	visits  visitHeap[K]
-	nextFor map[K]time.Time // other visits in the heap are outdated
+type agenda struct {
+	visits  visitHeap
+	nextFor map[string]time.Time // other visits in the heap are outdated
 	seq     uint64
 }
 
-type visit[K comparable] struct {
-	key K
+type visit struct {
+	key string
 	at  time.Time
 	seq uint64 // keeps visits of the same time in order
 }
 
 // schedule plans a visit, unless an earlier one is planned. Each visit must schedule the next one that it needs.
-func (a *agenda[K]) schedule(key K, at time.Time) {
+func (a *agenda) schedule(key string, at time.Time) {
 	if planned, isPlanned := a.nextFor[key]; isPlanned && !at.Before(planned) {
 		return
 	}
 
 	a.seq++
 	a.nextFor[key] = at
-	heap.Push(&a.visits, visit[K]{key, at, a.seq})
+	heap.Push(&a.visits, visit{key, at, a.seq})
 }
 
 // next returns the earliest visit, or the zero visit.
-func (a *agenda[K]) next() visit[K] {
+func (a *agenda) next() visit {
 	for len(a.visits) > 0 {
 		if v := a.visits[0]; a.nextFor[v.key].Equal(v.at) {
 			return v
 		}
 		heap.Pop(&a.visits)
 	}
-	return visit[K]{}
+	return visit{}
 }
 
 // takeDue removes a visit that is due, and returns its key.
-func (a *agenda[K]) takeDue(now time.Time) (key K, ok bool) {
+func (a *agenda) takeDue(now time.Time) (key string, ok bool) {
 	v := a.next()
 	if v.at.IsZero() || v.at.After(now) {
-		return key, false
+		return "", false
 	}
 
 	heap.Pop(&a.visits)
@@ -53,20 +53,20 @@ func (a *agenda[K]) takeDue(now time.Time) (key K, ok bool) {
 }
 
 // visitHeap implements [heap.Interface].
-type visitHeap[K comparable] []visit[K]
+type visitHeap []visit
 
-func (h visitHeap[K]) Len() int      { return len(h) }
-func (h visitHeap[K]) Swap(i, j int) { h[i], h[j] = h[j], h[i] }
+func (h visitHeap) Len() int      { return len(h) }
+func (h visitHeap) Swap(i, j int) { h[i], h[j] = h[j], h[i] }
 
-func (h visitHeap[K]) Less(i, j int) bool {
+func (h visitHeap) Less(i, j int) bool {
 	return h[i].at.Before(h[j].at) || h[i].at.Equal(h[j].at) && h[i].seq < h[j].seq
 }
 
-func (h *visitHeap[K]) Push(x any) {
-	*h = append(*h, x.(visit[K])) //nolint:errcheck // nothing else is pushed
+func (h *visitHeap) Push(x any) {
+	*h = append(*h, x.(visit)) //nolint:errcheck // nothing else is pushed
 }
 
-func (h *visitHeap[K]) Pop() any {
+func (h *visitHeap) Pop() any {
 	last := (*h)[len(*h)-1]
 	*h = (*h)[:len(*h)-1]
 	return last

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strconv"
 	"sync"
 	"time"
 
@@ -258,7 +259,9 @@ func (l *loop) scheduleRepeat(call *bindCall, now time.Time) {
 		delay = retry.Delay(first, cmp.Or(l.cfg.Queue.MaxBackoff, max(first, delay)), call.tries-1)
 	}
 	if slices.ContainsFunc(call.binds, func(b Binding) bool { return !b.isSettled() }) {
-		l.repeats.schedule(call, now.Add(delay))
+		key := strconv.FormatUint(l.repeats.seq, 10)
+		l.unsettled[key] = call
+		l.repeats.schedule(key, now.Add(delay))
 	}
 }
 
@@ -270,11 +273,13 @@ func (l *loop) isLeftToAwaitPods(call *bindCall) bool {
 // repeatCalls follows up the calls that are due. The caller holds mu.
 func (l *loop) repeatCalls(ctx context.Context, now time.Time) {
 	for l.calls < l.cfg.Batch {
-		call, isDue := l.repeats.takeDue(now)
+		key, isDue := l.repeats.takeDue(now)
 		if !isDue {
 			return
 		}
 
+		call := l.unsettled[key]
+		delete(l.unsettled, key)
 		call.binds = slices.DeleteFunc(call.binds, Binding.isSettled)
 		if len(call.binds) > 0 && l.isLeftToAwaitPods(call) {
 			l.wg.Go(func() { l.afterWatch(ctx, call.endedAt, func() { l.releaseUnsettled(call.binds...) }) })
@@ -387,7 +392,8 @@ func (l *loop) awaitsStorage(b Binding) bool {
 	isLate := func(c scheduler.VolumeChoice) bool {
 		return l.unseenStorage[storageKey{claim: c.Claim}] || l.unseenStorage[storageKey{volume: c.Volume}]
 	}
-	return time.Since(b.assumption.providedAt) < l.cfg.ConfirmWithin && slices.ContainsFunc(b.assumption.volumes, isLate)
+	a := b.assumption
+	return time.Since(a.providedAt) < l.cfg.ConfirmWithin && slices.ContainsFunc(a.volumes, isLate)
 }
 
 // releasePlacement frees the room of a pod that was not bound, and retries the pod. The caller holds mu.

@@ -63,7 +63,8 @@ func (l *loop) noteWaitingDrain(node string, pod scheduler.PodRef) {
 		delete(l.waitingDrains, node)
 	} else if l.waitingDrains[node] != pod {
 		l.waitingDrains[node] = pod
-		l.cfg.Logger.Info("drain waits for a budget", "node", node, "pod", pod.String(), "budgets", l.state.BudgetsOf(pod))
+		l.cfg.Logger.Info("drain waits for a budget", "node", node, "pod", pod.String(),
+			"budgets", l.state.BudgetsOf(pod))
 	}
 }
 

@@ -83,9 +83,10 @@ type loop struct {
 	mu           sync.Mutex
 	synced       bool
 	queue        *scheduler.Queue
-	seen         map[scheduler.PodRef]scheduler.Pod    // the last observed value of each pod without a node
-	assumed      map[scheduler.PodRef]*assumption      // placements that the Pods watch has not confirmed
-	repeats      agenda[*bindCall]                     // of the calls that have such placements
+	seen         map[scheduler.PodRef]scheduler.Pod // the last observed value of each pod without a node
+	assumed      map[scheduler.PodRef]*assumption   // placements that the Pods watch has not confirmed
+	unsettled    map[string]*bindCall               // the calls that have such placements, by their key in repeats
+	repeats      agenda
 	disturbances uint64                                // counts the changes that can make an assumed pod unfit
 	evicting     map[scheduler.PodRef]*evictionAttempt // the latest call of Evict for each pod that has not moved
 	unprovided   map[string]scheduler.VolumeChoice     // by claim: bindings that Provide has yet to make
@@ -93,14 +94,14 @@ type loop struct {
 	gangMins     map[string]int                           // by key
 	missingSince map[string]time.Time                     // by name of a missing node that still has pods
 	presentNodes map[string]bool                          // in the watch, even if rejected
-	agenda       agenda[string]                           // of the nodes whose pods may have to be evicted
+	agenda       agenda                                   // of the nodes whose pods may have to be evicted
 	calls        int                                      // calls of Bind and Evict, running or waiting for a slot
 	unreported   map[scheduler.PodRef]scheduler.Diagnosis // diagnoses waiting for Config.Pending
 
 	budgets        map[string]*budgetAccount        // by key
 	disruptions    map[scheduler.PodRef]*disruption // of the pods that have not left
 	waitingDrains  map[string]scheduler.PodRef      // by node: the first pod that waits for a budget
-	budgetExpiries agenda[string]                   // of the budgets with a charge that expires
+	budgetExpiries agenda                           // of the budgets with a charge that expires
 
 	unseenStorage map[storageKey]bool // planned, but not yet bound in its watch
 }
@@ -133,7 +134,8 @@ func newLoop(cfg Config) (*loop, error) {
 			"scheduler: invalid object rejected, keeping its last valid version"),
 		taints:         map[string][]scheduler.Taint{},
 		awaitedAt:      make(chan time.Time, 1),
-		repeats:        agenda[*bindCall]{nextFor: map[*bindCall]time.Time{}},
+		repeats:        agenda{nextFor: map[string]time.Time{}},
+		unsettled:      map[string]*bindCall{},
 		disruptions:    map[scheduler.PodRef]*disruption{},
 		waitingDrains:  map[string]scheduler.PodRef{},
 		unprovided:     map[string]scheduler.VolumeChoice{},
@@ -145,9 +147,9 @@ func newLoop(cfg Config) (*loop, error) {
 		victims:        map[scheduler.PodRef]victim{},
 		gangMins:       map[string]int{},
 		missingSince:   map[string]time.Time{},
-		agenda:         agenda[string]{nextFor: map[string]time.Time{}},
+		agenda:         agenda{nextFor: map[string]time.Time{}},
 		budgets:        map[string]*budgetAccount{},
-		budgetExpiries: agenda[string]{nextFor: map[string]time.Time{}},
+		budgetExpiries: agenda{nextFor: map[string]time.Time{}},
 		presentNodes:   map[string]bool{},
 		unread:         validation.NewRejections(cfg.Logger, "scheduler: object counts without some of its fields"),
 		names:          newSchedulerNames(cfg.SchedulerNames, state.Profiles(), cfg.Logger),
