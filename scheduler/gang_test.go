@@ -304,7 +304,8 @@ func TestGangWithAffinityAmongMembers(t *testing.T) {
 		for _, mode := range []Preemption{"", PreemptLower} {
 			s := newTestState(t)
 			addRacks(t, s)
-			must(t, s.SetPod(Pod{Namespace: "d", Name: "low", Node: "r0-0", Priority: -1, Requests: Resources{"cpu": 1}}))
+			low := Pod{Namespace: "d", Name: "low", Node: "r0-0", Priority: -1, Requests: Resources{"cpu": 1}}
+			must(t, s.SetPod(low))
 			must(t, s.SetGang(Gang{Namespace: "d", Name: "g", Min: 5}))
 			for i, role := range []string{"leader", "helper", "worker", "worker", "worker"} {
 				p := Pod{

@@ -36,7 +36,7 @@ type moveSimulation struct {
 	received map[*engine.Node]int // number of pods moved to each node
 	result   Moves
 
-	constraints engine.BoundConstraints // see readConstraints
+	constraints engine.BoundConstraints // nil until a pod is to move
 	made        []madeMove              // one for each of result.Moves
 	penalty     int64                   // by how much they have raised the penalties of all pods
 }
@@ -58,7 +58,6 @@ func (s *State) simulateMoves(opts MoveOptions, f func(*moveSimulation)) Moves {
 		sharedState: s.sharedState,
 		opts:        opts,
 		explains:    true,
-		constraints: engine.BoundConstraints{},
 		received:    map[*engine.Node]int{},
 		result:      Moves{Stuck: map[PodRef]Diagnosis{}},
 	}
@@ -104,6 +103,10 @@ func (m *moveSimulation) tryMove(p *engine.Pod) (why *Diagnosis) {
 		return blocked("some of its constraints are unread")
 	}
 
+	if m.constraints == nil {
+		m.readConstraints()
+	}
+
 	savepoint, from := m.savepoint(), m.eng.Node(p.Node)
 	before := m.eng.PenaltyAround(m.constraints, p, from)
 	m.assumeRemoved(p)
@@ -123,8 +126,8 @@ func (m *moveSimulation) tryMove(p *engine.Pod) (why *Diagnosis) {
 	}
 
 	m.assumePod(p, p.Template, n, device)
-	m.eng.AccountConstraints(m.constraints, p, from, -1)
-	m.eng.AccountConstraints(m.constraints, p, n, 1)
+	m.constraints.Account(p, from, -1)
+	m.constraints.Account(p, n, 1)
 	m.made = append(m.made, madeMove{p, from, n, savepoint, m.penalty})
 	m.penalty += m.eng.PenaltyAround(m.constraints, p, n) - before
 
@@ -137,20 +140,21 @@ func (m *moveSimulation) tryMove(p *engine.Pod) (why *Diagnosis) {
 func (m *moveSimulation) undoMoves(keep int) {
 	for _, move := range slices.Backward(m.made[keep:]) {
 		m.rollbackTo(move.savepoint)
-		m.eng.AccountConstraints(m.constraints, move.pod, move.to, -1)
-		m.eng.AccountConstraints(m.constraints, move.pod, move.from, 1)
+		m.constraints.Account(move.pod, move.to, -1)
+		m.constraints.Account(move.pod, move.from, 1)
 		m.received[move.to]--
 		m.penalty = move.penalty
 	}
 	m.made, m.result.Moves = m.made[:keep], m.result.Moves[:keep]
 }
 
-// readConstraints must precede the moves, if their penalty matters.
+// readConstraints collects the constraints of all bound pods.
 func (m *moveSimulation) readConstraints() {
+	m.constraints = engine.BoundConstraints{}
 	for _, n := range m.eng.Nodes() {
 		for _, p := range n.Pods {
 			if !p.Terminating {
-				m.eng.AccountConstraints(m.constraints, p, n, 1)
+				m.constraints.Account(p, n, 1)
 			}
 		}
 	}
@@ -183,6 +187,7 @@ func (s *State) Drain(node string, opts MoveOptions) Moves {
 			return
 		}
 
+		m.constraints = engine.BoundConstraints{} // its pods move whatever that costs, so no other node is visited
 		m.assumeCordoned(n)
 		for _, p := range m.movablePods(n) {
 			if why := m.tryMove(p); why != nil {
@@ -250,7 +255,6 @@ func (s *State) applyMoves(moves Moves) {
 func (s *State) consolidateOnce(opts MoveOptions) Moves {
 	return s.simulateMoves(opts, func(m *moveSimulation) {
 		m.explains = false
-		m.readConstraints()
 
 		type candidate struct {
 			n    *engine.Node
@@ -298,7 +302,6 @@ func (m *moveSimulation) tryEmptyNode(n *engine.Node) {
 // not considered.
 func (s *State) Rebalance(opts MoveOptions) Moves {
 	return s.simulateMoves(opts, func(m *moveSimulation) {
-		m.readConstraints()
 		for _, n := range m.eng.Nodes() {
 			for _, p := range m.movablePods(n) {
 				savepoint := m.savepoint()

@@ -110,7 +110,7 @@ func TestMoves(t *testing.T) {
 		must(t, s.SetBudget(Budget{Namespace: "d", Name: "b", Allowed: allowed}))
 		for round, before := 0, uint64(0); before != s.Version(); round++ {
 			if round == 10 {
-				t.Fatalf("seed %d: Rebalance and Consolidate do not come to rest: %v", seed, s.Rebalance(MoveOptions{}).Moves)
+				t.Fatalf("seed %d: the moves do not come to rest: %v", seed, s.Rebalance(MoveOptions{}).Moves)
 			}
 			before = s.Version()
 			check("rebalance", s.Rebalance(MoveOptions{}))

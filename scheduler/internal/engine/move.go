@@ -1,59 +1,56 @@
 package engine
 
+import "slices"
+
 // violationPenalty is what a bound pod costs whose required spread or affinity does not hold. It outweighs preferences.
 const violationPenalty = lacksLabelPenalty << 10
 
 // BoundConstraints holds the inter-pod constraints of bound pods, by what they count. A move must heed them: otherwise
 // a pod would move next to one that avoids it, that one would move away, and so on for ever.
-type BoundConstraints map[*podCounter]map[boundConstraint]*constraintOwners
+type BoundConstraints map[*podCounter][]*boundConstraint
 
-// boundConstraint is one constraint of a spec.
+// boundConstraint is one constraint of a spec, with the bound pods that have it.
 type boundConstraint struct {
-	spec      *Spec
+	Template  // of any of those pods
 	index     int
 	selfMatch bool
+	byDomain  map[int32]int64 // how many they are
 }
 
-// constraintOwners are the bound pods that have one boundConstraint.
-type constraintOwners struct {
-	Template                 // of any of them
-	byDomain map[int32]int64 // how many they are
-}
-
-// AccountConstraints adds the constraints of a pod on a known node (delta 1), or removes them (delta -1).
-func (e *Engine) AccountConstraints(all BoundConstraints, p *Pod, n *Node, delta int64) {
+// Account adds the constraints of a pod on a known node (delta 1), or removes them (delta -1).
+func (all BoundConstraints) Account(p *Pod, n *Node, delta int64) {
 	for i := range p.Spec.constraints {
 		c := &p.Spec.constraints[i]
 		if c.kind == requiredAntiAffinity { // the filters keep it in both directions
 			continue
 		}
 
-		key := boundConstraint{p.Spec, i, e.matchesSelf(c, p.Labels)}
-		if all[c.counter] == nil {
-			all[c.counter] = map[boundConstraint]*constraintOwners{}
+		list, selfMatch := all[c.counter], slices.Contains(p.Labels.counters, c.counter)
+		at := slices.IndexFunc(list, func(b *boundConstraint) bool {
+			return b.Spec == p.Spec && b.index == i && b.selfMatch == selfMatch
+		})
+		if at < 0 {
+			at, list = len(list), append(list, &boundConstraint{p.Template, i, selfMatch, map[int32]int64{}})
+			all[c.counter] = list
 		}
-		if all[c.counter][key] == nil {
-			all[c.counter][key] = &constraintOwners{p.Template, map[int32]int64{}}
-		}
-		all[c.counter][key].byDomain[n.domains[c.topology]] += delta
+		list[at].byDomain[n.domains[c.topology]] += delta
 	}
 }
 
 // PenaltyAround returns that part of the penalties of all bound pods which can change if p moves. p is on the node n.
 func (e *Engine) PenaltyAround(all BoundConstraints, p *Pod, n *Node) int64 {
-	counters := map[*podCounter]bool{}
-	for _, counter := range p.Labels.counters {
-		counters[counter] = true
-	}
+	counters := slices.Clip(p.Labels.counters)
 	for _, c := range p.Spec.constraints {
-		counters[c.counter] = true
+		if !slices.Contains(counters, c.counter) {
+			counters = append(counters, c.counter)
+		}
 	}
 
 	sum := int64(n.Static.StaticPenalty(p.Spec))
-	for counter := range counters {
-		for key, owners := range all[counter] {
-			r := &e.topologyStateFor(owners.Template).counts[key.index]
-			for d, pods := range owners.byDomain {
+	for _, counter := range counters {
+		for _, b := range all[counter] {
+			r := &e.topologyStateFor(b.Template).counts[b.index]
+			for d, pods := range b.byDomain {
 				sum += pods * r.penaltyOfBoundPod(d)
 			}
 		}

@@ -91,7 +91,7 @@ func (e *Engine) IsAffectedFromAfar(tmpl Template) bool {
 		case requiredAntiAffinity, existingAntiAffinity:
 			return !r.perNode
 		default:
-			// That is by the global minimum, or by the exception for the first pod of a group. For members, see fitsLast.
+			// That is by the global minimum, or the exception for a group's first pod. For members, see fitsLast.
 			return tmpl.Spec.Gang == ""
 		}
 	})
