@@ -66,12 +66,16 @@ func (s *State) simulateMoves(opts MoveOptions, f func(*moveSimulation)) Moves {
 	return m.result
 }
 
+func isMovable(p *engine.Pod) bool {
+	spec := compiledSpecOf(p.Spec)
+	return !p.Terminating && !p.EvictionPlanned && !spec.pinned && spec.pod.DaemonSet == ""
+}
+
 // movablePods returns the pods that must move for a node to be empty, largest first.
 func (m *moveSimulation) movablePods(n *engine.Node) []*engine.Pod {
 	var pods []*engine.Pod
 	for _, p := range n.Pods {
-		spec := compiledSpecOf(p.Spec)
-		if !p.Terminating && !p.EvictionPlanned && !spec.pinned && spec.pod.DaemonSet == "" {
+		if isMovable(p) {
 			pods = append(pods, p)
 		}
 	}
@@ -87,20 +91,21 @@ func (m *moveSimulation) movablePods(n *engine.Node) []*engine.Pod {
 	return pods
 }
 
+// blocked returns the diagnosis of a pod that must not move.
+func (m *moveSimulation) blocked(reason string) *Diagnosis {
+	return &Diagnosis{Nodes: len(m.nodes), Refused: map[Refusal]int{{FilterBudget, reason}: len(m.nodes)}}
+}
+
 // tryMove moves a pod to the best other node. It returns nil on success, or else the reason.
 func (m *moveSimulation) tryMove(p *engine.Pod) (why *Diagnosis) {
-	blocked := func(reason string) *Diagnosis {
-		return &Diagnosis{Nodes: len(m.nodes), Refused: map[Refusal]int{{FilterBudget, reason}: len(m.nodes)}}
-	}
-
 	if m.opts.Most > 0 && len(m.result.Moves) >= m.opts.Most {
-		return blocked("as many were moved as may be")
+		return m.blocked("as many were moved as may be")
 	}
 	if m.opts.Stays != nil && m.opts.Stays(podRefOf(p)) {
-		return blocked("it stays")
+		return m.blocked("it stays")
 	}
 	if fieldPaths(compiledSpecOf(p.Spec).pod.Unread).affectsPlacement() {
-		return blocked("some of its constraints are unread")
+		return m.blocked("some of its constraints are unread")
 	}
 
 	if m.constraints == nil {
@@ -112,7 +117,7 @@ func (m *moveSimulation) tryMove(p *engine.Pod) (why *Diagnosis) {
 	m.assumeRemoved(p)
 	if m.eng.ExceedsBudget(p) {
 		m.rollbackTo(savepoint)
-		return blocked("its disruption budget is used up")
+		return m.blocked("its disruption budget is used up")
 	}
 
 	n, device := m.selectTarget(p)
@@ -264,8 +269,8 @@ func (s *State) consolidateOnce(opts MoveOptions) Moves {
 		var all []candidate
 		for _, n := range m.eng.Nodes() {
 			c := candidate{n: n}
-			for _, p := range m.movablePods(n) {
-				c.size += m.eng.PodSize(p.Spec)
+			for _, p := range n.Pods {
+				c.size += engine.BoolToInt(isMovable(p)) * m.eng.PodSize(p.Spec)
 			}
 			if c.size == 0 {
 				m.assumeCordoned(n)
@@ -304,32 +309,39 @@ func (s *State) Rebalance(opts MoveOptions) Moves {
 	return s.simulateMoves(opts, func(m *moveSimulation) {
 		for _, n := range m.eng.Nodes() {
 			for _, p := range m.movablePods(n) {
-				savepoint := m.savepoint()
-				m.assumeRemoved(p)
-				here, fits := m.eng.NodePenalty(p.Template, n)
-				if fits && here <= m.eng.LeastPenalty(p.Template) {
-					m.rollbackTo(savepoint)
-					continue
-				}
-
-				to, _ := m.selectTarget(p)
-				there := int64(0)
-				if to != nil {
-					there, _ = m.eng.NodePenalty(p.Template, to)
-				}
-
-				m.rollbackTo(savepoint)
-				if fits && (to == nil || there >= here) {
-					continue
-				}
-
-				moves, penalty := len(m.made), m.penalty
-				if why := m.tryMove(p); why != nil {
+				if why := m.rebalancePod(p, n); why != nil {
 					m.result.Stuck[podRefOf(p)] = *why
-				} else if fits && m.penalty >= penalty {
-					m.undoMoves(moves)
 				}
 			}
 		}
 	})
+}
+
+// rebalancePod moves a pod off its node n if it should move. It returns the reason if it should, but cannot.
+func (m *moveSimulation) rebalancePod(p *engine.Pod, n *engine.Node) (why *Diagnosis) {
+	savepoint := m.savepoint()
+	m.assumeRemoved(p)
+	here, fits := m.eng.NodePenalty(p.Template, n)
+	shouldMove, mustMove := !fits, false
+	if !fits { // a broken spread or affinity is part of the penalty, since a move can break those of other pods
+		filter := Filter(m.eng.FilterNode(p.Template, n).Filter)
+		mustMove = filter != "" && filter != FilterSpread && filter != FilterAffinity
+	} else if here > m.eng.LeastPenalty(p.Template) {
+		if to, _ := m.selectTarget(p); to != nil {
+			there, _ := m.eng.NodePenalty(p.Template, to)
+			shouldMove = there < here
+		}
+	}
+
+	m.rollbackTo(savepoint)
+	if !shouldMove {
+		return nil
+	}
+
+	moves, penalty := len(m.made), m.penalty
+	if why = m.tryMove(p); why != nil || mustMove || m.penalty < penalty {
+		return why
+	}
+	m.undoMoves(moves)
+	return m.blocked("other pods would lose as much as it gains")
 }

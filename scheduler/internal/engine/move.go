@@ -66,6 +66,8 @@ func (r *domainCounts) penaltyOfBoundPod(d int32) int64 {
 	}
 
 	switch {
+	case d < 0 && r.countsOnOthers():
+		return violationPenalty
 	case r.kind == hardSpread:
 		return violationPenalty * BoolToInt(pods-int64(r.globalMin) > int64(r.spread.MaxSkew))
 	case r.kind == requiredAffinity:

@@ -27,7 +27,8 @@ func (k Template) fallback() Template { return Template{k.Spec.fallback, k.Label
 func (n *Node) countReplaced(sp *Spec, c *podCounter) (count int32) {
 	for _, p := range n.Pods {
 		_, isNamed := slices.BinarySearch(sp.replaced, p.Name)
-		if isNamed && !p.Terminating && !p.EvictionPlanned && slices.Contains(p.Labels.counters, c) {
+		isCounted := !p.Terminating && !p.EvictionPlanned && !p.isOutForDryRun
+		if isNamed && isCounted && slices.Contains(p.Labels.counters, c) {
 			count++
 		}
 	}

@@ -141,7 +141,8 @@ type Pod struct {
 	// Abandoned has the nodes that it has left for other nominations. Copies of the pod share it, so it never changes.
 	Abandoned map[string]bool
 
-	indexOnNode int32 // index in Node.Pods
+	indexOnNode    int32 // index in Node.Pods
+	isOutForDryRun bool  // a dryRun has taken it out of its node's counts
 }
 
 // LookupSpec returns the spec with this Key, or nil.

@@ -125,7 +125,7 @@ func (r *domainCounts) recountNode(e *Engine, c *topologyState, i int32) {
 		now = n.podCountOf(r.counter.id)
 	}
 	if now > 0 && r.spread != nil && c.Spec.replaced != nil {
-		now = max(now-n.countReplaced(c.Spec, r.counter), 0) // a dry run may have removed them already
+		now -= n.countReplaced(c.Spec, r.counter)
 	}
 
 	r.recountReservations(c.Spec, n, i, now)

@@ -139,6 +139,7 @@ func (d dryRun) remove(p *Pod) { d.account(-1, p) }
 
 func (d dryRun) account(delta int32, pods ...*Pod) {
 	for _, p := range pods {
+		p.isOutForDryRun = delta < 0
 		d.e.AccountPod(d.n, Allocation{p.Template, p.Device}, p.Terminating, delta)
 	}
 }
