@@ -193,6 +193,14 @@ func (b *Browser) Click(selector string) {
 	b.Await(`const e = $(` + strconv.Quote(selector) + `); e.checkVisibility() && (e.click(), true)`)
 }
 
+// Reload presses the browser's button, and waits for the new document.
+func (b *Browser) Reload() {
+	b.t.Helper()
+	b.Evaluate(`window.isReplaced = true`)
+	b.Call("Page.reload", nil)
+	b.Await(`!window.isReplaced && document.readyState === "complete"`)
+}
+
 // SaveScreenshot writes a PNG file.
 func (b *Browser) SaveScreenshot(path string) {
 	b.t.Helper()

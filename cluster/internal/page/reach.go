@@ -250,7 +250,7 @@ func (n *sources) nameGroups(v *view.View, all []netpolicy.Ends) (groups []pageG
 
 		samples = append(samples, sampleRanges(ends.Addresses())...)
 		place = append(place, len(groups))
-		groups = append(groups, pageGroup{clipDetails(names, clipText), pods, samples})
+		groups = append(groups, pageGroup{clipList(names, maxShownInView, clipText), pods, samples})
 	}
 
 	return groups, place

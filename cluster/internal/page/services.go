@@ -30,6 +30,8 @@ type pageEndpoints struct {
 	Total int      `json:"total"`
 	Ready int      `json:"ready"`
 	Addrs []string `json:"addrs,omitempty"` // of the ready ones
+	// Unready has the addresses of the others, with their pods.
+	Unready []string `json:"unready,omitempty"`
 
 	slices []*clusterparts.EndpointSlice
 	ipv6   bool
@@ -173,10 +175,18 @@ func (p *pageEndpoints) eachEndpoint(yield func(*clusterparts.Endpoint) bool) {
 // withAddrs returns a copy that lists at most limit addresses, and counts the rest.
 func (p *pageEndpoints) withAddrs(limit int) *pageEndpoints {
 	listed := *p
+	unreadyLimit := min(p.Total-p.Ready, maxShownDetails, limit/2)
 	for e := range p.eachEndpoint {
-		if e.Ready && len(listed.Addrs) < limit {
+		switch {
+		case e.Ready && len(listed.Addrs) < limit-unreadyLimit:
 			listed.Addrs = append(listed.Addrs, e.Addr.String())
+		case !e.Ready && len(listed.Unready) < unreadyLimit:
+			listed.Unready = append(listed.Unready, describeEndpoint(e))
 		}
+	}
+
+	if rest := p.Total - p.Ready - len(listed.Unready); rest > 0 {
+		listed.Unready = append(listed.Unready, fmt.Sprintf("and %d more", rest))
 	}
 
 	if rest := p.Ready - len(listed.Addrs); rest > 0 {
@@ -184,4 +194,11 @@ func (p *pageEndpoints) withAddrs(limit int) *pageEndpoints {
 	}
 
 	return &listed
+}
+
+func describeEndpoint(e *clusterparts.Endpoint) string {
+	if e.Pod == "" {
+		return e.Addr.String()
+	}
+	return fmt.Sprintf("%v (%s)", e.Addr, clipText(e.Pod))
 }

@@ -28,7 +28,7 @@ const (
 	maxShownRoutes   = 100
 	maxShownVolumes  = 100
 	maxShownImages   = 100
-	maxShownInView   = 64 // containers, labels or revisions
+	maxShownInView   = 64 // containers, labels, revisions, or the names of a group
 	maxShownEvents   = 100
 	maxShownPeers    = 24
 	maxShownGroups   = 24
@@ -276,8 +276,13 @@ func clipText(text string) string {
 }
 
 // clipDetails formats the first items of a list, and counts the rest.
-func clipDetails[T any](all []T, format func(T) string) (texts []string) {
-	for _, item := range all[:min(len(all), maxShownDetails)] {
+func clipDetails[T any](all []T, format func(T) string) []string {
+	return clipList(all, maxShownDetails, format)
+}
+
+// clipList formats the first items, and counts the rest.
+func clipList[T any](all []T, limit int, format func(T) string) (texts []string) {
+	for _, item := range all[:min(len(all), limit)] {
 		texts = append(texts, clipText(format(item)))
 	}
 	if rest := len(all) - len(texts); rest > 0 {

@@ -71,7 +71,16 @@ func (s *snapshot) describeVolumes(q query) pageList[pageVolume] {
 		return v.Claim != "" && q.covers(v.Claim) || q.showsGlobal(volumeResource)
 	})
 
-	return newPageList(len(all), keepUrgent(all, maxShownVolumes, func(v pageVolume) bool {
+	states := map[string]int{}
+	for _, v := range all {
+		if v.State == "Pending" && v.Message != "" { // without a reason, it only waits for its first pod
+			states["Unbound"]++
+		}
+	}
+
+	list := newPageList(len(all), keepUrgent(all, maxShownVolumes, func(v pageVolume) bool {
 		return v.State == "Pending" || v.Message != ""
 	}))
+	list.States = states
+	return list
 }

@@ -95,8 +95,15 @@ func TestPageInChromiumTellsTheTruth(t *testing.T) {
 	b.AwaitText("#reach", "Denied on ingress: isolated (NetworkPolicy shop/db)")
 	b.Expect(`$("#reach .allows-none").title.endsWith("denied; ingress: isolated (NetworkPolicy shop/db)")`)
 
-	t.Log("all endpoints can be read, on a phone too")
+	t.Log("a row of the policies shows all its names, on a phone too")
 	b.EmulateScreen(320, 640, "light")
+	b.Expect(`const state = structuredClone(shown);
+		state.reach.groups[0].names = ["shop/frontend", "shop/checkout", "shop/payments", "shop/recommendations"];
+		drawState(state);
+		const names = $("#reach .names");
+		names.scrollHeight === names.clientHeight && names.tabIndex === 0`)
+
+	t.Log("all endpoints can be read, on a phone too")
 	b.Await(`const list = $(".endpoints .address"), addrs = [...list.children, $("#services .code")];
 		addrs.length === 15 && list.tabIndex === 0 && list.scrollWidth === list.clientWidth &&
 		addrs.every((e) => e.offsetHeight < 25 && e.getBoundingClientRect().right < 320)`)
@@ -113,6 +120,18 @@ func TestPageInChromiumTellsTheTruth(t *testing.T) {
 	b.Expect(`$("#filter").value === "set=web" && text("#pod-count") === "14 of 15"`)
 	b.Expect(`y > 0 && scrollY === y && $("#pods .scroll").scrollTop === 90`)
 	b.Expect(`document.activeElement.href === link.href`)
+
+	t.Log("so does a reload, of the list or of a view that was opened from it")
+	y := b.Evaluate(`y`)
+	for _, leave := range []string{"", `$("#pods td.name a").click()`} {
+		b.Evaluate(leave)
+		b.Reload()
+		b.Await(`!!shown`)
+		b.Evaluate(`if (view) history.back()`)
+		b.Await(`!$("#summary").hidden && text("#pod-count") === "14 of 15"`)
+		b.Expect(fmt.Sprintf(`$("#filter").value === "set=web" && scrollY === %v`, y))
+		b.Expect(`$("#pods .scroll").scrollTop === 90`)
+	}
 
 	t.Log("Enter opens the pod that has the focus, wherever its row has gone")
 	must(n.Pods.Put(ctx, "default/mmm", workload.Pod{}))(t)

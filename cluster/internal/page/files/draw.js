@@ -157,9 +157,13 @@ function table(columns, rows) {
     element("tbody", rows)));
 }
 
+// inNamespace ends a statement that holds only for the namespace that the user has chosen.
+const inNamespace = () => hooks.parameters().namespace ? ` in ${hooks.parameters().namespace}` : "";
+
 // listBody draws a list, or says why there is none, and says what the node has left out.
 function listBody(list, noun, drawItems, hint = "Those in trouble come first.") {
   if (list.unavailable) return element("p.empty", list.unavailable);
-  if (!list.items.length) return element("p.empty", list.filter ? `No ${noun} matches.` : `No ${noun}s.`);
+  const where = noun === "node" ? "" : inNamespace();
+  if (!list.items.length) return element("p.empty", list.filter ? `No ${noun}${where} matches.` : `No ${noun}s${where}.`);
   return [drawItems(list.items), list.omitted > 0 && element("p.note", `${countOf(list.omitted, `more ${noun}`)} not shown. ${hint}`)];
 }

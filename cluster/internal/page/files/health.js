@@ -7,7 +7,7 @@ function findings(section, noun, counts, states) {
     element("a.link", { href: `#${section}` }, `${countOf(counts[s], noun)} ${spellState(s).toLowerCase().replace(/^job /, "")}`));
 }
 
-function findTroubles({ node, ready, nodes, pods, sets, services, routes, store }) {
+function findTroubles({ node, ready, nodes, pods, sets, services, routes, volumes, store }) {
   const { Up = 0, Unknown = 0 } = nodes.troubled ?? {};
   return [
     store?.diskFull && element("a.link", { href: "#store" }, "the store's disk is full"),
@@ -18,13 +18,14 @@ function findTroubles({ node, ready, nodes, pods, sets, services, routes, store 
     findings("sets", "workload", countShownStates(sets), ["InTrouble", "Stalled", "JobFailed", "Invalid"]),
     findings("services", "service", services.states, ["Unserved"]),
     findings("routes", "route", { Unserved: routes.items.filter((r) => r.state !== "Served").length }, ["Unserved"]),
+    findings("volumes", "claim", volumes.states, ["Unbound"]),
   ].flat().filter(Boolean);
 }
 
 // judgeHealth returns a look, a verdict and its reasons.
 function judgeHealth(state) {
-  const { node, nodes, pods, sets } = state, lists = [nodes, pods, sets, state.services, state.routes];
-  if (state.failure) return ["Unknown", "Health unknown", [`There is no connection to ${node}.`]];
+  const { node, nodes, pods, sets } = state, lists = [nodes, pods, sets, state.services, state.routes, state.volumes];
+  if (state.failure) return ["Unknown", "Health unknown", [describeFailure(state.failure, node)]];
   if (state.noQuorum) return ["Failed", "No quorum", [`Nothing can be changed through ${node}. Below is what it last knew.`]];
   if (!state.caughtUp) return ["Unknown", "Health unknown", [`${node} is not up to date with the cluster.`]];
 
@@ -37,7 +38,7 @@ function judgeHealth(state) {
 
   const isWhole = !state.restricted && !hooks.parameters().namespace && !lists.some((list) => list.unavailable);
   if (!isWhole) return ["Unknown", "No trouble seen", ["This page shows only a part of the cluster."]];
-  return ["Complete", "The cluster is healthy", ["No node, pod, workload, service or route is in trouble."]];
+  return ["Complete", "The cluster is healthy", ["No node, pod, workload, service, route or claim is in trouble."]];
 }
 
 function drawHealth(state) {

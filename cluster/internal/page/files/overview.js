@@ -145,7 +145,7 @@ function podTerms(state, { taken, expires, protected: isProtected }) {
 function drawPods(state) {
   const { pods } = state;
   const measured = pods.items.some((pod) => pod.usage);
-  draw("pod-count", formatMatches(pods));
+  draw("pod-count", formatMatches(pods), inNamespace());
   draw("pod-list", listBody(pods, "pod", (items) =>
     table([["Pod"], ["State"], ["Node"], ["Address", "wide"], ...measured ? [["Cores", "number.wide"], ["Memory", "number.wide"]] : [],
       ["Restarts", "number.wide"], ["Age", "number.wide"]], items.map((pod) =>
@@ -164,7 +164,8 @@ function drawPods(state) {
 function drawServices({ services }) {
   const endpoints = ({ endpoints: e, externalName }) => !e ? muted(externalName ? "–" : "not known here") :
     [badge(e.ready ? "Ready" : "NotReady", `${formatCount(e.ready)}/${formatCount(e.total)} ready`),
-      e.addrs && element("p.address.scroll", { tabindex: 0 }, e.addrs.map((addr) => [element("span", addr), " "]))];
+      e.total > 0 && element("p.address.scroll", { tabindex: 0 },
+        e.unready?.map((text) => [element("span.warning", `${text} not ready`), " "]), e.addrs?.map((addr) => [element("span", addr), " "]))];
   draw("services", heading("Services", muted(formatCount(services.total))), listBody(services, "service", (items) =>
     table([["Service"], ["Address"], ["Endpoints"]], troubleFirst(items, (s) => s.problem || s.endpoints?.ready === 0).map((s) => row(s.key,
       element("td.name", keyWithNamespace(s.key), element("p.detail", s.headless ? "Headless" : s.type),
@@ -189,8 +190,8 @@ function reachTable({ groups, cells, denials }) {
     element("thead", element("tr", element("th", "From ↓ to →"),
       groups.map((g, i) => element("th", { scope: "col", title: g.names.join(", ") }, letter(i), element("p", shortName(g)))))),
     element("tbody", groups.map((from, i) => row(from.names[0],
-      element("th", { scope: "row", title: from.names.join("\n") }, element("div", letter(i),
-        element("span.names", from.names.join(", "), " ", from.pods > 0 && element("span.detail", countOf(from.pods, "pod"))))),
+      element("th", { scope: "row" }, element("div", letter(i),
+        element("span.names", { tabindex: from.names.length > 1 ? 0 : undefined }, from.names.join(", "), " ", from.pods > 0 && element("span.detail", countOf(from.pods, "pod"))))),
       cells[i].map((cell, k) => reachCell(cell, from, groups[k], denials)))))));
 }
 

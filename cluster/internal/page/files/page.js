@@ -14,7 +14,7 @@ const hooks = {
   drawn: () => {}, // gets the state, or nothing when the view is cleared
 };
 
-let shown; // the last state, with a member "failure" while the node does not answer
+let shown; // the last state, with a member "failure" while the node gives none
 let view = ""; // such as "pod/default/web-0"
 let arrive; // puts the user in place once the view is drawn
 let timer, request;
@@ -57,11 +57,14 @@ function drawState(state) {
   arrive = undefined;
 }
 
+const describeFailure = ({ message, isAnswer }, node = "the node") =>
+  isAnswer ? `Answer from ${node}: ${message}.` : `No answer from ${node} (${message}).`;
+
 function drawConnection({ failure, node, time, refresh, ready, caughtUp, waiting, noQuorum }) {
   if (failure) {
     const since = time ? ` This is the state of ${formatClock(time)}.` : "";
-    draw("connection", badge("Lost", "Disconnected"));
-    draw("notice", element("p.bad", `No answer from ${node ?? "the node"} (${failure}). Trying again.${since}`));
+    draw("connection", badge("Lost", failure.isAnswer ? "Unavailable" : "Disconnected"));
+    draw("notice", element("p.bad", `${describeFailure(failure, node)} Trying again.${since}`));
     return;
   }
   const trouble = noQuorum ?? `${node} is not ready${waiting ? `: ${waiting}` : ""}.`, doubt = caughtUp ? "" : " What it shows may be out of date.";
@@ -74,7 +77,7 @@ function drawFailure(failure) {
   if (!shown) return drawConnection({ failure });
   if (arrive) {
     const { cluster, node } = shown, unavailable = "This view cannot be loaded without a connection.";
-    shown = lastStateOf(view) ?? { cluster, node, samples: [], detail: { unavailable } };
+    shown = lastStates.get(view) ?? { cluster, node, samples: [], detail: { unavailable } };
     byId("filter").value = shown.pods?.filter ?? "";
   }
   drawState(shown = { ...shown, failure });
@@ -83,12 +86,21 @@ function drawFailure(failure) {
 const pageURL = (relative) => new URL(relative, location.origin + location.pathname);
 const wordsOf = (id) => byId(id).value.trim().split(/\s+/).slice(0, 8).join(" "); // the node takes no more
 
+// errorOf returns the reason of a response that has failed: the node's text, or the API's Status. A proxy's page is no answer.
+async function errorOf(response) {
+  const type = response.headers.get("Content-Type") ?? "";
+  let reason;
+  if (type.startsWith("application/json")) reason = (await response.json()).message;
+  else if (type.startsWith("text/plain")) reason = (await response.text()).trim();
+  return Object.assign(new Error(reason || `status ${response.status}`), { code: response.status, isAnswer: Boolean(reason) });
+}
+
 async function fetchState(signal) {
   const selection = { view, filter: wordsOf("filter"), ...hooks.parameters() }, url = pageURL("state.json");
   url.search = new URLSearchParams(Object.entries({ ...selection, nodes: wordsOf("node-filter") }).filter(([, value]) => value));
   const response = await hooks.fetchState(url, { signal });
   if (!response || response.status === 429) return undefined; // too many queries: the next round gets its turn
-  if (!response.ok) throw new Error(`status ${response.status}`);
+  if (!response.ok) throw await errorOf(response);
   const state = await response.json();
   return { ...state, samples: recordSample(JSON.stringify(selection), state) };
 }
@@ -100,12 +112,16 @@ async function poll() {
   const own = request = new AbortController();
   const deadline = setTimeout(() => own.abort(), requestTimeout);
   let failure;
-  const state = await fetchState(own.signal).catch((error) => { failure = own.signal.aborted ? "timeout" : error.message; });
+  const state = await fetchState(own.signal).catch((error) => { failure = own.signal.aborted ? new Error("timeout") : error; });
   clearTimeout(deadline);
   if (own !== request) return;
   if (!document.hidden) schedulePoll(pollInterval);
-  if (state) drawState(shown = state);
-  else if (failure) drawFailure(failure);
+  if (state) {
+    keepLastState(view, state);
+    drawState(shown = state);
+  } else if (failure) {
+    drawFailure(failure);
+  }
 }
 
 function schedulePoll(delay) {
@@ -131,6 +147,7 @@ function openView() {
     else if (location.hash) byId(location.hash.slice(1))?.scrollIntoView();
   };
   byId("filter").value = place?.filter ?? "";
+  if (place) byId("node-filter").value = place.nodeFilter;
   for (const id of Object.keys(sections)) byId(id).hidden = true;
   hooks.drawn();
   scrollTo(0, 0);
@@ -149,7 +166,10 @@ document.addEventListener("click", ({ target }) => {
 });
 addEventListener("hashchange", () => viewInAddress() === view || openView());
 document.addEventListener("DOMContentLoaded", openView); // after all scripts
-window.navigation?.addEventListener("navigate", () => arrive || savePlace(view, shown));
+// The browser's reload gives no notice, so each change of the place is saved. Until a view is drawn, the entry keeps what it has.
+const notePlace = () => arrive || viewInAddress() !== view || savePlace(view);
+for (const type of ["scrollend", "input", "click"]) document.addEventListener(type, notePlace, { capture: type === "scrollend" });
+window.navigation?.addEventListener("navigate", notePlace);
 new ResizeObserver(([{ target }]) => { // the header grows with its notice, and must not cover what is scrolled to
   document.documentElement.style.scrollPaddingTop = `${target.offsetHeight + 16}px`;
 }).observe(document.querySelector("header"));

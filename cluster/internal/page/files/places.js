@@ -1,22 +1,20 @@
-// Where the user was in each entry of the tab's history, so that Back leads there again.
+// Where the user was in each entry of the tab's history, so that Back and a reload lead there again. The entry holds its place.
 "use strict";
 
-const maxPlaces = 20;
-const places = new Map(); // by the key of the entry, the last used last
+const maxLastStates = 20;
+const lastStates = new Map(); // by view, the last used last; they are all that there is to show if the connection is lost
 
 const scrollersOf = (id) => [...byId(id).querySelectorAll(".scroll")];
-const placeOfEntry = () => places.get(window.navigation?.currentEntry.key);
+const placeOfEntry = () => window.navigation?.currentEntry.getState();
 
-// savePlace also keeps the state, which is all that there is to show if the connection is lost.
-function savePlace(view, state) {
-  const { key } = navigation.currentEntry, focused = document.activeElement;
-  places.delete(key);
-  places.set(key, {
-    view, state, filter: byId("filter").value, top: scrollY,
+function savePlace(view) {
+  const focused = document.activeElement;
+  const place = {
+    view, filter: byId("filter").value, nodeFilter: byId("node-filter").value, top: scrollY,
     scrolled: Object.keys(sections).map((id) => [id, scrollersOf(id).map((e) => ({ top: e.scrollTop, left: e.scrollLeft }))]),
     link: focused.matches("section a") && `#${focused.closest("section").id} [href="${CSS.escape(focused.getAttribute("href"))}"]`,
-  });
-  if (places.size > maxPlaces) places.delete(places.keys().next().value);
+  };
+  window.navigation?.updateCurrentEntry({ state: place });
 }
 
 function restorePlace({ top, scrolled, link }) {
@@ -25,4 +23,8 @@ function restorePlace({ top, scrolled, link }) {
   scrollTo(0, top);
 }
 
-const lastStateOf = (view) => [...places.values()].findLast((place) => place.view === view)?.state;
+function keepLastState(view, state) {
+  lastStates.delete(view);
+  lastStates.set(view, state);
+  if (lastStates.size > maxLastStates) lastStates.delete(lastStates.keys().next().value);
+}

@@ -28,6 +28,8 @@ func Main() {
 		server.Handler = http.HandlerFunc(serveDatabase)
 	}
 
+	log.Printf("the shop's %s starts on %s", os.Args[1], server.Addr)
+
 	stopping, _ := signal.NotifyContext(context.Background(), syscall.SIGTERM)
 	go func() {
 		if err := server.ListenAndServe(); !errors.Is(err, http.ErrServerClosed) {

@@ -44,7 +44,7 @@ async function followLog(path, signal) {
     } catch (error) {
       if (signal.aborted) return;
       draw("log-state", element("span.message", error.code ? error.message : "The log broke off. Trying again."));
-      if (error.code < 500 && error.code !== 429) return;
+      if ([401, 403, 404].includes(error.code)) return; // all else passes, such as a container's wait to start
     }
     await sleep(logRetry);
   }

@@ -21,9 +21,8 @@ async function fetchAsUser(url, { headers, ...options } = {}) {
 async function callAPI(path, { body, type = "json", ...options } = {}) {
   const response = await fetchAsUser(pageURL(`../${path}`),
     { ...options, ...body && { body: JSON.stringify(body), headers: { "Content-Type": `application/${type}` } } });
-  if (response.ok) return response;
-  const status = await response.json().catch(() => ({}));
-  throw Object.assign(new Error(status.message ?? `status ${response.status}`), { code: response.status });
+  if (!response.ok) throw await errorOf(response);
+  return response;
 }
 
 const readAPI = async (path, options) => (await callAPI(path, options)).json();
@@ -65,6 +64,9 @@ async function loadSession() {
 }
 
 function askForToken(reason) {
+  sessionStorage.removeItem("token");
+  draw("notice");
+  draw("connection");
   draw("login-failure", reason);
   byId("login").hidden = false;
   byId("token").focus();
@@ -74,7 +76,10 @@ async function logIn() {
   try {
     await loadSession();
   } catch (error) {
-    return askForToken(error.code === 401 ? "The cluster does not accept this token." : error.message);
+    if (error.code === 401) return askForToken("The cluster does not accept this token.");
+    if (token !== sessionStorage.getItem("token")) return askForToken(error.message);
+    drawFailure(error); // the token was good, so the user has nothing to enter
+    return setTimeout(logIn, pollInterval);
   }
   sessionStorage.setItem("token", token);
   byId("token").value = "";

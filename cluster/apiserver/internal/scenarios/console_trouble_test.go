@@ -1,0 +1,97 @@
+package scenarios
+
+import (
+	"context"
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/cluster/apiserver"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/servertest"
+	"github.com/clusterparts/clusterparts/cluster/internal/browsertest"
+	"github.com/clusterparts/clusterparts/cluster/runner"
+	"github.com/clusterparts/clusterparts/internal/scale"
+)
+
+func TestConsoleInChromiumSaysWhatItWaitsFor(t *testing.T) {
+	scale.Nightly(t)
+
+	cfg, prepared, spoken := consoleConfig(1), make(chan struct{}), make(chan struct{})
+	runContainer := func(ctx context.Context, r cluster.Running) error {
+		r.Agent.Started(nil)
+		if r.Image == "prepare" {
+			select {
+			case <-prepared:
+			case <-ctx.Done():
+			}
+			return nil
+		}
+
+		select {
+		case <-spoken:
+			fmt.Fprintln(r.Log, "the first line")
+		case <-ctx.Done():
+		}
+		<-ctx.Done()
+		return nil
+	}
+	cfg.Cluster.Node.Run = func(ctx context.Context, r cluster.Running) error {
+		return runner.RunContainers(ctx, r, runContainer)
+	}
+
+	const core = "/api/v1/namespaces/default/"
+	b, c := browsertest.Start(t), servertest.Start(t, cfg)
+	c.Do("POST", "/api/v1/namespaces", `{metadata: {name: team}}`)
+	c.Do("POST", core+"services", `{metadata: {name: web}, spec: {selector: {app: web}, ports: [{port: 80}]}}`)
+	c.Do("POST", core+"pods", `{metadata: {name: web, labels: {app: web}}, spec: {
+		readinessGates: [{conditionType: example.com/never}],
+		initContainers: [{name: prepare, image: prepare}], containers: [{name: web, image: web}]}}`)
+	for name, class := range map[string]string{"waiting": "", "lost": "storageClassName: typo, "} {
+		c.Do("POST", core+"persistentvolumeclaims", `{metadata: {name: `+name+`}, spec: {`+class+
+			`accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}}`)
+	}
+
+	b.Call("Page.navigate", nil, "url", serveOnLoopback(c.As())+"/ui/#pod/default/web")
+	logInToConsole(b, c, "ann", "system:masters")
+
+	t.Log("a log begins with its container, and says if it is empty")
+	b.AwaitText("#logs", "waiting to start")
+	close(prepared)
+	b.AwaitText("#logs", "Following")
+	b.Expect(`getComputedStyle($("#log-text"), "::before").content.includes("The log is empty")`)
+	close(spoken)
+	b.AwaitText("#logs", "the first line")
+	b.Expect(`getComputedStyle($("#log-text"), "::before").content === "none"`)
+
+	t.Log("the overview names the endpoint that is not ready, and counts the claim that cannot be bound")
+	b.Click("#subject a")
+	b.AwaitText("#services", "0/1 ready", "(web) not ready")
+	b.AwaitText("#volumes", "default/waiting", "default/lost")
+	b.AwaitText("#health", "1 claim unbound")
+
+	t.Log("a node's view says which namespace it shows")
+	b.Evaluate(`$("#namespace").value = "team"; location.hash = "node/n1"`)
+	b.AwaitText("#pods", "0 in team", "No pods in team.")
+	b.Expect(`!text("#facts").includes("No pods")`)
+}
+
+func TestConsoleInChromiumGivesTheServersReason(t *testing.T) {
+	scale.Nightly(t)
+
+	cfg := consoleConfig(3)
+	cfg.Server = func(cfg *apiserver.Config) { cfg.CutOffGrace = 5 * time.Second }
+	b, c := browsertest.Start(t), servertest.Start(t, cfg)
+	b.Call("Page.navigate", nil, "url", serveOnLoopback(c.As())+"/ui/")
+	logInToConsole(b, c, "ann", "system:masters")
+
+	c.Partition("n1")
+	b.AwaitText("#health", "Answer from n1", "reaches no majority")
+
+	b.Reload()
+	b.AwaitText("header", "reaches no majority")
+	b.Expect(`$("#login").hidden`)
+
+	c.Heal()
+	b.AwaitText("header", "ann", "Live")
+}
