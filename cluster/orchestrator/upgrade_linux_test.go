@@ -5,8 +5,10 @@ import (
 	"flag"
 	"fmt"
 	"io"
+	"net"
 	"net/http"
 	"os"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -67,6 +69,8 @@ const (
 				"resources": {"limits": {"memory": "64Mi"}}}]}}}}`
 	webService = `{"apiVersion": "v1", "kind": "Service", "metadata": {"name": "web"},
 		"spec": {"selector": {"tier": "web"}, "ports": [{"port": 8080}]}}`
+	webPolicy = `{"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": "web"},
+		"spec": {"podSelector": {}, "ingress": [{"ports": [{"port": 8080}, {"port": 7007}]}]}}`
 	webIngress = `{"apiVersion": "networking.k8s.io/v1", "kind": "Ingress", "metadata": {"name": "web"}, "spec": {
 		"rules": [{"host": "web.example.com", "http": {"paths": [{"path": "/", "pathType": "Prefix",
 			"backend": {"service": {"name": "web", "port": {"number": 8080}}}}]}}]}}`
@@ -77,7 +81,8 @@ func deployWeb(m *machine) {
 	files := imagefile.Layer{"www/index.html": {Mode: 0o644, Data: []byte("hello")}}
 	m.check(files.AddProgram("busybox", "busybox"))
 
-	command := []string{"/busybox", "sh", "-c", "/busybox httpd -p 8080 -h /www && exec /busybox " + podMarker}
+	command := []string{"/busybox", "sh", "-c",
+		"/busybox nc -ll -p 7007 -e /busybox cat & /busybox httpd -p 8080 -h /www && exec /busybox " + podMarker}
 	archive, err := imagefile.Image{Entrypoint: command, Layers: []imagefile.Layer{files}}.Archive()
 	m.check(err)
 	_, err = m.Run(m.ctx, archive, "orchestrator image push - web:1")
@@ -90,6 +95,7 @@ func deployWeb(m *machine) {
 	}
 	m.check(client.call("POST", "/api/v1/namespaces/default/services", webService))
 	m.check(client.call("POST", "/apis/networking.k8s.io/v1/namespaces/default/ingresses", webIngress))
+	m.check(client.call("POST", "/apis/networking.k8s.io/v1/namespaces/default/networkpolicies", webPolicy))
 }
 
 // listPodProcesses returns the first process of each pod of deployWeb.
@@ -231,6 +237,37 @@ type webCluster struct {
 	machines   []*machine
 	pods       []int // the first process of each
 	getSecrets string
+	conns      []net.Conn // from each machine to each pod
+}
+
+// connectToPods opens connections that must outlast each restart, under the rules of webPolicy.
+func (c *webCluster) connectToPods() {
+	first := c.machines[0]
+	pods := first.succeeds(curlAPI(first.succeeds("orchestrator token login", ""), "/api/v1/namespaces/default/pods"), "")
+	for _, found := range regexp.MustCompile(`"podIP": ?"([^"]+)"`).FindAllStringSubmatch(pods, -1) {
+		for _, m := range c.machines {
+			conn, err := m.Net.DialContext(m.ctx, "tcp", net.JoinHostPort(found[1], "7007"))
+			m.check(err)
+			c.t.Cleanup(func() { conn.Close() })
+			c.conns = append(c.conns, conn)
+		}
+	}
+
+	if len(c.conns) != len(c.machines)*len(c.pods) {
+		c.t.Fatalf("there are %d connections to %d pods", len(c.conns), len(c.pods))
+	}
+	c.expectEchoes()
+}
+
+func (c *webCluster) expectEchoes() {
+	for _, conn := range c.conns {
+		_ = conn.SetDeadline(time.Now().Add(time.Minute)) // the next calls fail too
+		_, writeErr := conn.Write([]byte("x"))
+		if _, readErr := conn.Read(make([]byte, 1)); writeErr != nil || readErr != nil {
+			c.t.Fatalf("the connection from %v to %v: %v, %v", conn.LocalAddr(), conn.RemoteAddr(), writeErr, readErr)
+		}
+	}
+	c.t.Logf("%d connections carry data", len(c.conns))
 }
 
 // startWebCluster returns when all gateways reach the pods.
@@ -250,6 +287,7 @@ func startWebCluster(t *testing.T, program string) *webCluster {
 		awaitWeb(server)
 	}
 
+	c.connectToPods()
 	return c
 }
 
@@ -261,6 +299,7 @@ func (c *webCluster) changeAll(order []*machine, program string, change func(*ma
 	for _, m := range order {
 		load.whileOthersServe(m, func() { change(m) })
 		m.expectProgram(program)
+		c.expectEchoes()
 		c.t.Logf("after %s: %v", m.Name, load)
 	}
 
