@@ -45,7 +45,7 @@ func (c *containerRun) declareGuards(nonRoot bool) error {
 	_, hasClass := c.cfg.RuntimeClasses[c.pod.RuntimeClass]
 	judge(workload.GuardRuntimeClass, hasClass, fmt.Sprintf("the node's settings lack the runtime class %q",
 		c.pod.RuntimeClass))
-	judge(workload.GuardNonRoot, nonRoot, "it would run as root; give it another user, with runAsUser or in its image")
+	judge(workload.GuardNonRoot, nonRoot, "it would run as root; create it again with runAsUser, or with another image")
 	judge(workload.GuardSysctls, c.refuseSysctls() == "", c.refuseSysctls())
 	judge(workload.GuardHostUsers, c.usersObstacle == "", c.usersObstacle)
 	judge(workload.GuardReapOrphans, hasInitProgram, "")

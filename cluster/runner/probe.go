@@ -47,7 +47,8 @@ func ProbeAnyTCP(ctx context.Context, r Running) (first error) {
 			first = fmt.Errorf("%w; in the mode SharedAddress it must listen on $PORT, and a fixed port such as %d needs the mode Namespaces",
 				err, port.Port)
 		default:
-			first = fmt.Errorf("%w; if it uses none of its ports, remove them or give it a readiness probe", err)
+			first = fmt.Errorf("%w; if it uses none of its ports, create it again without them or with a "+
+				"readiness probe", err)
 		}
 	}
 

@@ -117,6 +117,8 @@ func findClass(name string, classes []StorageClass) (_ StorageClass, hasRow bool
 	switch {
 	case name == schema.DirectoryClass || name == "" && !isReplaced:
 		return StorageClass{Name: schema.DirectoryClass, Immediate: true}, false
+	case name == schema.LocalPathClass:
+		return StorageClass{Name: name, Immediate: true}, false
 	case name == SizedClass:
 		return StorageClass{Name: name, Provisioner: LoopDriver, Immediate: true, Expandable: true}, false
 	}
@@ -169,19 +171,19 @@ func findSmallestVolume(c Claim, class string, volumes []PersistentVolume, reach
 	return best.Name
 }
 
-// describeLack returns why no volume is made for a claim that none fits, or "".
+// describeLack returns why no volume is made for a claim that none fits, or "". It advises no other class, since
+// that of a claim, and that of a StatefulSet's template, cannot be changed through the API.
 func (b binding) describeLack(c Claim) string {
 	switch driver := b.class.driver(); {
 	case b.lacksDefault():
-		return "it names no class, and no class is the default; make one the default, or name one"
+		return "it names no class, and no class is the default; make one the default"
 	case c.Selector != "":
 		return fmt.Sprintf("no available volume of the class %q fits it and matches its selector", b.class.Name)
 	case b.class.Provisioner == NoProvisioner && b.named == NoClass:
-		return "no available volume without a class fits it; create one, or name the class " + schema.DirectoryClass
+		return "no available volume without a class fits it; create one"
 	case b.class.Provisioner == NoProvisioner && !b.hasRow:
 		return fmt.Sprintf("no available volume of the class %q fits it, and that class does not exist; create "+
-			"a volume or the class (the provisioner %s makes directories), or name the class %s",
-			b.class.Name, DirectoryDriver, schema.DirectoryClass)
+			"a volume or the class (the provisioner %s makes directories)", b.class.Name, DirectoryDriver)
 	case b.class.Provisioner == NoProvisioner:
 		return fmt.Sprintf("no available volume of the class %q fits it", b.class.Name)
 	case b.class.IsExternal():

@@ -25,9 +25,9 @@ type Claim struct {
 	// Shared means that the application's Run attaches the storage on any node. The claim then has no directory, and
 	// its pods may move. Shared cannot change.
 	Shared bool `json:"shared,omitempty"`
-	// Class names a [StorageClass], or is "local-directory", [SizedClass] or [NoClass]. With any other name the claim
-	// waits for that class, or for a volume of it. Default: the default class, which is "local-directory" until a row
-	// has Default or that name.
+	// Class names a [StorageClass], or is "local-directory", k3s's "local-path", [SizedClass] or [NoClass]. With any
+	// other name the claim waits for that class, or for a volume of it. Default: the default class, which is
+	// "local-directory" until a row has Default or that name.
 	Class string `json:"class,omitempty"`
 	// Size is the size of the storage in bytes. The size of a directory is not limited. Raising Size grows the volume,
 	// if the claim's class is Expandable.

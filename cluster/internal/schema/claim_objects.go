@@ -15,6 +15,10 @@ const ClaimProtection = "kubernetes.io/pvc-protection"
 // DirectoryClass is the built-in class of plain directories. It needs no row, and is the default while no row is.
 const DirectoryClass = "local-directory"
 
+// LocalPathClass is the class that k3s installs, so that manifests from there name it and do not define it. It gives
+// plain directories while it has no row.
+const LocalPathClass = "local-path"
+
 // DirectoryVolume returns the name of the PersistentVolume that stands for a claim's directory in the API. That volume
 // gets a row only if it outlasts the claim, so its name leads to the claim. The checksum keeps it apart from the names
 // that people choose. Stored manifests carry the result, so it must never change.

@@ -60,7 +60,7 @@ func declareGuards(cmd *exec.Cmd, r runner.Running, limits []string) error {
 	const otherID = "it would run as %s %d, since the node is not root or its program says so"
 	judge(workload.GuardUser, s.User != nil && *s.User == user, fmt.Sprintf(otherID, "user", user))
 	judge(workload.GuardGroup, s.Group != nil && *s.Group == group, fmt.Sprintf(otherID, "group", group))
-	judge(workload.GuardNonRoot, user != 0, "it would run as root; give it a user")
+	judge(workload.GuardNonRoot, user != 0, "it would run as root; create it again, and give it a user")
 	judgeConfinement(s, judge)
 
 	var enforced []string

@@ -95,7 +95,8 @@ func (s *Storage) chooseDefault(claim *corev1.PersistentVolumeClaim) string {
 }
 
 // Effective returns the class of the storage that a claim has or may get. That is Directory for a claim that an earlier
-// release has given a plain directory for lack of its class.
+// release has given a plain directory for lack of its class, and for the built-in class of k3s, which would otherwise
+// be a way around a quota of directories.
 func (s *Storage) Effective(claim *corev1.PersistentVolumeClaim) string {
 	class, isNamed := Named(claim)
 	if s.namedVolume(claim) != "" {
@@ -115,6 +116,9 @@ func (s *Storage) Effective(claim *corev1.PersistentVolumeClaim) string {
 	}
 
 	_, hasRow := s.rows[class]
+	if !hasRow && class == keys.LocalPathClass {
+		return Directory
+	}
 	if claim.Status.Phase == corev1.ClaimBound && !hasRow && class != workload.SizedClass { // it has a promise
 		return Directory
 	}

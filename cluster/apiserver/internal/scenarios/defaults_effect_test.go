@@ -157,13 +157,46 @@ func TestEventOfAClaimWithAMissingClassSaysWhatToDo(t *testing.T) {
 		c.Do("POST", podsAt, podWithDefaults("", "volumes: [{name: v, persistentVolumeClaim: {claimName: chart}}]"))
 
 		message := awaitEventOf(c, claim, "FailedBinding").At("items.0.message")
-		if !strings.Contains(message, workload.DirectoryDriver) || !strings.HasSuffix(message, "local-directory") {
+		if !strings.Contains(message, workload.DirectoryDriver) || strings.Contains(message, "local-directory") {
 			t.Error(message)
 		}
 		wantAt(t, c.Get(classedClaims+"/chart"), "status.phase", "Pending")
 
 		c.Do("POST", boundaryClasses, "{metadata: {name: gp2}, provisioner: "+workload.DirectoryDriver+"}")
 		c.Await(classedClaims+"/chart", "status.phase", "Bound")
+	})
+}
+
+func TestClassOfK3sIsBuiltInUntilItIsDefined(t *testing.T) {
+	onOneServer(t, func(t *testing.T, c *servertest.Cluster) {
+		use := func(claim string) {
+			volumes := "volumes: [{name: v, persistentVolumeClaim: {claimName: " + claim + "}}]"
+			c.Do("POST", podsAt, podWithDefaults("", volumes))
+		}
+
+		awaitUse := limitClass(c, "local-directory", "2Gi")
+
+		// So v0.8.0 has left a claim that waits.
+		const row = `{"namespace":"default","name":"old","class":"local-path","size":1073741824,
+			"status":{"message":"that class does not exist"}}`
+		n := c.Node("n1")
+		rowsMust(n.Store.Put(t.Context(), n.Claims.Prefix()+"default/old", []byte(row)))
+
+		c.Do("POST", classedClaims, classedClaim("name: new", "storageClassName: local-path"))
+		awaitUse("2Gi")
+		c.Refused(403, "exceeded quota", "POST", classedClaims, classedClaim("", "storageClassName: local-path"))
+
+		for _, claim := range []string{"old", "new"} {
+			use(claim)
+			c.Await(classedClaims+"/"+claim, "status.phase", "Bound")
+		}
+
+		c.Do("POST", boundaryClasses, "{metadata: {name: local-path}, provisioner: "+workload.NoProvisioner+"}")
+		c.Do("POST", classedClaims, classedClaim("name: static", "storageClassName: local-path"))
+		use("static")
+		time.Sleep(time.Minute)
+		wantAt(t, c.Get(classedClaims+"/static"), "status.phase", "Pending")
+		wantAt(t, c.Get(classedClaims+"/new"), "status.phase", "Bound")
 	})
 }
 
