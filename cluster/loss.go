@@ -60,7 +60,7 @@ func (s *server) checkLoss(ctx context.Context, name string) error {
 		return err
 	}
 
-	loss, err := s.findData(ctx, name, s.Store.Revision())
+	loss, err := s.findData(ctx, name, s.Store.Revision(), s.hasController)
 	if err != nil {
 		return err
 	}
@@ -74,7 +74,9 @@ func (s *server) checkLoss(ctx context.Context, name string) error {
 
 // findData lists the data and the pods that would leave the cluster with a node, as of a revision or later. It leaves
 // out the pods that a drain would save.
-func (w *wiring) findData(ctx context.Context, name string, rev raftstore.Revision) (*LossError, error) {
+func (w *wiring) findData(
+	ctx context.Context, name string, rev raftstore.Revision, hasController podorigin.ControllerCheck,
+) (*LossError, error) {
 	v, err := w.awaitCaches(ctx)
 	if err != nil {
 		return nil, err
@@ -91,13 +93,17 @@ func (w *wiring) findData(ctx context.Context, name string, rev raftstore.Revisi
 	}
 
 	loss := &LossError{Node: name}
+	var pods []*workload.Pod
 	for _, row := range v.Pods.By(workload.ByNode, name) {
 		if row.Value.HoldsFiles() && !row.Value.SaveAtExpiry {
 			loss.PodFiles = append(loss.PodFiles, row.Key)
 		}
-		if podorigin.IsLostByEviction(row.Value) {
-			loss.Unreplaced = append(loss.Unreplaced, row.Key)
-		}
+		pods = append(pods, row.Value)
+	}
+
+	loss.Unreplaced, err = podorigin.FindLostByEviction(ctx, pods, hasController)
+	if err != nil {
+		return nil, fmt.Errorf("cluster: %w", err)
 	}
 
 	for _, row := range v.Claims.All() {
@@ -117,6 +123,21 @@ func (w *wiring) findData(ctx context.Context, name string, rev raftstore.Revisi
 	}
 
 	return loss, nil
+}
+
+func (s *server) hasController(ctx context.Context, podKey string) (bool, error) {
+	return podorigin.HasController(ctx, s.Store, podKey)
+}
+
+func (w *worker) hasController(ctx context.Context, podKey string) (bool, error) {
+	has, err := uplink.Call(ctx, w.uplink, workerapi.HasController, podKey)
+
+	// compat: v0.8.0. Its servers cannot tell, and no pod is given up on a guess.
+	if errors.Is(err, raftstore.ErrVersion) {
+		return false, nil
+	}
+
+	return has, err
 }
 
 // findWaitingPods lists the pods of a node that no other node replaces without that node's word.
@@ -164,7 +185,7 @@ func (s *server) checkNothingIsLost(ctx context.Context) error {
 		return err
 	}
 
-	loss, err := s.findData(ctx, s.name, s.Store.Revision())
+	loss, err := s.findData(ctx, s.name, s.Store.Revision(), s.hasController)
 	if err != nil {
 		return err
 	}
@@ -235,7 +256,7 @@ func (w *worker) checkNothingIsLost(ctx context.Context) error {
 		return fmt.Errorf("cluster: asking a server for the claims of %s: %w", w.name, err)
 	}
 
-	loss, err := w.findData(ctx, w.name, latest)
+	loss, err := w.findData(ctx, w.name, latest, w.hasController)
 	if err != nil {
 		return err
 	}

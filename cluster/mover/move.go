@@ -108,7 +108,7 @@ func (s server) planOne(ctx context.Context, claim, from string, opts MoveOption
 	}
 
 	if !opts.Force {
-		if err := checkPodsReturn(g.pods, from); err != nil {
+		if err := p.checkPodsReturn(ctx, g.pods, from); err != nil {
 			return record{}, err
 		}
 	}

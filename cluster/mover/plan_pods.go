@@ -75,16 +75,13 @@ func (p *planner) readPods(ctx context.Context) error {
 }
 
 // checkPodsReturn fails if a transfer from a node would delete any of the pods for good.
-func checkPodsReturn(pods []*workload.Pod, from string) error {
-	var lost []string
-	for _, pod := range pods {
-		if pod.Status.Node == from && podorigin.IsLostByEviction(pod) {
-			lost = append(lost, pod.Key())
-		}
-	}
-
-	if len(lost) == 0 {
-		return nil
+func (s server) checkPodsReturn(ctx context.Context, pods []*workload.Pod, from string) error {
+	evicted := slices.DeleteFunc(slices.Clone(pods), func(pod *workload.Pod) bool { return pod.Status.Node != from })
+	lost, err := podorigin.FindLostByEviction(ctx, evicted, func(ctx context.Context, key string) (bool, error) {
+		return podorigin.HasController(ctx, s.Store, key)
+	})
+	if err != nil || len(lost) == 0 {
+		return err
 	}
 
 	slices.Sort(lost)

@@ -92,7 +92,7 @@ func (s server) planRestore(ctx context.Context, claim string, opts RestoreOptio
 	}
 
 	if !opts.Force {
-		if err := checkPodsReturn(p.users[claim], node); err != nil {
+		if err := p.checkPodsReturn(ctx, p.users[claim], node); err != nil {
 			return record{}, err
 		}
 	}

@@ -1,6 +1,7 @@
 package scenarios
 
 import (
+	"context"
 	"errors"
 	"regexp"
 	"slices"
@@ -80,6 +81,34 @@ func TestNoCleanupOfFinishedPodsFindsOneThatKeepsFiles(t *testing.T) {
 		wantAt(t, c.Get(podsAt+"/failed"), "status.containerStatuses.0.lastState.terminated.exitCode", "1")
 		c.Do("DELETE", podsAt+"/saved", "")
 		c.Await(podsAt+"/saved", "code", "404")
+	})
+}
+
+func TestAWorkerKnowsWhichOfItsPodsHaveAController(t *testing.T) {
+	idle := func(ctx context.Context, _ cluster.Running) error {
+		<-ctx.Done()
+		return nil
+	}
+	nodes := cluster.LocalConfig{Nodes: 1, Workers: 1, Node: cluster.Config{Run: idle}}
+
+	servertest.Run(t, servertest.Config{Cluster: nodes}, func(t *testing.T, c *servertest.Cluster) {
+		const spec = "spec: {nodeName: w1, containers: [{name: c, image: i}]}"
+		owner := c.Do("POST", leasesNS, "metadata: {name: operator}")
+		ref := "apiVersion: coordination.k8s.io/v1, kind: Lease, name: operator, uid: " + string(owner.GetUID())
+		c.Do("POST", podsAt, "{metadata: {name: run, ownerReferences: [{"+ref+", controller: true}]}, "+spec+"}")
+
+		// This pod has the same fields as the first.
+		pod := workload.Pod{Image: "i", Container: "c", DeleteOnEviction: true}
+		pod.NodeSelector = map[string]string{"kubernetes.io/hostname": "w1"}
+		rowsMust(c.Node("n1").Pods.Put(t.Context(), "default/notebook", pod))
+		time.Sleep(10 * time.Second)
+
+		for _, err := range []error{c.Node("n1").CheckLoss(t.Context(), "w1"), c.Node("w1").Leave(t.Context())} {
+			loss, isLoss := errors.AsType[*cluster.LossError](err)
+			if !isLoss || !slices.Equal(loss.Unreplaced, []string{"default/notebook"}) {
+				t.Errorf("the error is %v", err)
+			}
+		}
 	})
 }
 

@@ -2,11 +2,14 @@ package dispatcher
 
 import (
 	"context"
+	"errors"
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/internal/podorigin"
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/internal/worker/workerapi"
+	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/manifest"
 	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/raftstore"
@@ -35,6 +38,7 @@ func newHandlers() workerapi.Handlers[*session] {
 	handleMethod(h, workerapi.StoreWaiting, 0, (*session).readStoreWaiting)
 	handleMethod(h, workerapi.JudgeClock, 0, (*session).judgeClock)
 	handleMethod(h, workerapi.ConfirmMajority, 0, (*session).confirmMajority)
+	handleMethod(h, workerapi.HasController, 1, (*session).hasController)
 	return h
 }
 
@@ -108,6 +112,19 @@ func (s *session) readStoreWaiting(context.Context, workerapi.None) (string, err
 func (s *session) confirmMajority(ctx context.Context, none workerapi.None) (workerapi.None, error) {
 	_, err := s.cfg.Store.Get(ctx, schema.Settings)
 	return none, err
+}
+
+// hasController tells a worker nothing about the pods of other nodes.
+func (s *session) hasController(ctx context.Context, podKey string) (bool, error) {
+	row, err := schema.Unchecked[workload.Pod](s.cfg.Store, schema.Pods).Get(ctx, podKey)
+	if err != nil && !errors.Is(err, raftstore.ErrNotFound) {
+		return false, err
+	}
+	if row.Value.Status.Node != s.worker {
+		return false, nil
+	}
+
+	return podorigin.HasController(ctx, s.cfg.Store, podKey)
 }
 
 func (s *session) judgeClock(_ context.Context, shown time.Time) (string, error) {

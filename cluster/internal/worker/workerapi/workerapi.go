@@ -111,6 +111,9 @@ const (
 	JudgeClock Method[time.Time, string] = 24
 	// ConfirmMajority returns once the server has reached one. It writes nothing. A server of v0.8.0 lacks it.
 	ConfirmMajority Method[None, None] = 25
+	// HasController takes the key of one of the worker's pods: see podorigin.HasController. A server of v0.8.0 lacks
+	// it.
+	HasController Method[string, bool] = 26
 )
 
 // Session has the arguments of the methods of heartbeat.Registry.
