@@ -70,6 +70,19 @@ func (s *server) drain(ctx context.Context, name string) error {
 	return s.drainer.Drain(ctx, name)
 }
 
+// DescribeDrain is that of addonhost.Node.
+func (w *wiring) DescribeDrain(ctx context.Context, node string) (string, error) {
+	if node == w.name && w.awaitsDeparture.Load() {
+		return node + " waits until no other server is leaving", nil
+	}
+	return w.drainer.DescribeWait(ctx, node)
+}
+
+// ListScratchPods is that of addonhost.Node.
+func (w *wiring) ListScratchPods(ctx context.Context, node string, isLeaving bool) ([]string, error) {
+	return w.drainer.ListScratchPods(ctx, node, isLeaving)
+}
+
 // Forget removes a node that is gone for good from the Nodes, from the store's voters and from gossip, and revokes the
 // key that the node has joined with. The node's pods move, even while evictions are paused. The node's claims stay
 // until they are deleted. An unknown name is no error. A worker may still be Up: the worker is shut out at once, and

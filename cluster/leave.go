@@ -121,7 +121,9 @@ func (w *worker) drainSelf(ctx context.Context, opts RemoveOptions) error {
 
 func (s *server) leaveCluster(ctx context.Context, opts RemoveOptions) error {
 	hadOtherPeers := s.hasOtherPeers()
+	s.awaitsDeparture.Store(true)
 	endTurn, err := s.awaitTurnToDepart(ctx)
+	s.awaitsDeparture.Store(false)
 	if err != nil {
 		return err
 	}

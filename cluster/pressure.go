@@ -61,6 +61,15 @@ type Room struct {
 	PIDs, PIDsFree               int64 // each thread takes one
 }
 
+// MeasureSpareDisk is that of addonhost.Node.
+func (w *wiring) MeasureSpareDisk(dir string) int64 {
+	cfg := pressure.Config{Dir: w.cfg.Dir}
+	if c := w.parts.Pressure; c != nil {
+		cfg.Disk = c.Disk
+	}
+	return cfg.MeasureSpare(dir)
+}
+
 // wirePressure comes first, since the other parts may need the reserve to open.
 func (w *wiring) wirePressure() error {
 	c := w.parts.Pressure

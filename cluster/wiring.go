@@ -89,15 +89,16 @@ type wiring struct {
 	ready     chan struct{}
 	markReady func()
 
-	ctx          context.Context // ends when the node stops
-	cancel       context.CancelCauseFunc
-	loops        sync.WaitGroup
-	closers      []func() error // in the order of opening
-	unlockDir    func() error   // nil where the store locks the directory
-	shuttingDown atomic.Bool    // Shutdown has begun, or Leave is past its drain
-	isRefused    atomic.Bool    // the last server has refused this worker for its outdated settings
-	closing      atomic.Bool
-	closeErr     error
+	ctx             context.Context // ends when the node stops
+	cancel          context.CancelCauseFunc
+	loops           sync.WaitGroup
+	closers         []func() error // in the order of opening
+	unlockDir       func() error   // nil where the store locks the directory
+	shuttingDown    atomic.Bool    // Shutdown has begun, or Leave is past its drain
+	awaitsDeparture atomic.Bool    // Leave waits for its turn
+	isRefused       atomic.Bool    // the last server has refused this worker for its outdated settings
+	closing         atomic.Bool
+	closeErr        error
 }
 
 func newWiring(cfg Config) *wiring {

@@ -15,8 +15,8 @@ import (
 const (
 	moveDataUsage   = "first move the node's claims, with their data, to other nodes"
 	deletePodsUsage = "go on although that deletes pods that nothing would replace"
-	// deletePodsAdvice follows an error that names pods that nothing would replace.
-	deletePodsAdvice = "To delete those pods, with all their files outside claims, use -force"
+	// deletePodsAdvice follows an error that names pods that nothing would replace, and precedes the flag.
+	deletePodsAdvice = "To delete those pods, with all their files outside claims"
 )
 
 type drainFlags struct {
@@ -47,12 +47,17 @@ func drainNode(ctx context.Context, call *Call, n *Node) error {
 	}
 
 	if !flags.force {
-		if err := n.checkMayDrain(ctx, name); err != nil {
+		if err := n.checkMayDrain(ctx, name, flags.moveData); err != nil {
 			return err
 		}
 	}
 
-	err := n.whileReporting(ctx, call, func() error {
+	if err := n.printScratchPods(ctx, call, name, false); err != nil {
+		return err
+	}
+
+	describeWait := func(ctx context.Context) string { return n.describeDrain(ctx, name) }
+	err := n.whileReporting(ctx, call, describeWait, func() error {
 		if flags.moveData {
 			return mover.Drain(ctx, n.Node, name, flags.DrainOptions)
 		}
@@ -74,9 +79,36 @@ func drainNode(ctx context.Context, call *Call, n *Node) error {
 	return call.printf("%s\n", text)
 }
 
+// printScratchPods comes before a drain, since the drain goes on if the command is interrupted.
+func (n *Node) printScratchPods(ctx context.Context, call *Call, node string, isLeaving bool) error {
+	pods, err := n.Internals().ListScratchPods(ctx, node, isLeaving)
+	if err != nil {
+		return fmt.Errorf("looking for the pods of %s: %w", node, err)
+	}
+	if len(pods) == 0 {
+		return nil
+	}
+
+	return call.printf("Draining %s deletes the emptyDir and ephemeral volumes of the pods %s.\n",
+		node, strings.Join(pods, ", "))
+}
+
+func (n *Node) describeDrain(ctx context.Context, node string) string {
+	text, _ := n.Internals().DescribeDrain(ctx, node) // the drain itself reports an error
+	return text
+}
+
+// adviseForce never lets -force take the place of -move-data, which would leave the claims behind.
+func adviseForce(movesData bool) string {
+	if movesData {
+		return "add -force to -move-data"
+	}
+	return "use -force"
+}
+
 // checkMayDrain refuses, as kubectl drain does, to delete pods that nothing would replace. All else that CheckLoss
 // names outlasts a drain.
-func (n *Node) checkMayDrain(ctx context.Context, name string) error {
+func (n *Node) checkMayDrain(ctx context.Context, name string, movesData bool) error {
 	err := n.CheckLoss(ctx, name)
 	loss, isLoss := errors.AsType[*cluster.LossError](err)
 	if !isLoss {
@@ -86,8 +118,8 @@ func (n *Node) checkMayDrain(ctx context.Context, name string) error {
 		return nil
 	}
 
-	return fmt.Errorf("%s is not drained: nothing would replace the pods %s. %s",
-		name, strings.Join(loss.Unreplaced, ", "), deletePodsAdvice)
+	return fmt.Errorf("%s is not drained: nothing would replace the pods %s. %s, %s",
+		name, strings.Join(loss.Unreplaced, ", "), deletePodsAdvice, adviseForce(movesData))
 }
 
 // listClaimsOn is only for a hint, so it returns what it could read.

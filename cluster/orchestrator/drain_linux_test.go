@@ -50,7 +50,7 @@ func withUnreplacedPod(t *testing.T, test func(server, worker commandBench)) {
 		pod := workload.Pod{Claims: []string{"data"}}
 		_, claimErr := n.Claims.Put(ctx, "default/data", workload.Claim{})
 		_, mobileErr := n.Pods.Put(ctx, "default/mobile", pod)
-		pod.DeleteOnEviction = true
+		pod.DeleteOnEviction, pod.Image, pod.Container = true, "notebook", "app" // as a pod of the API has them
 		_, notebookErr := n.Pods.Put(ctx, "default/notebook", pod)
 		time.Sleep(10 * time.Second)
 
@@ -96,7 +96,12 @@ func TestOnlyForceDeletesAPodThatNothingReplaces(t *testing.T) {
 					asked = worker
 				}
 
-				asked.fails(c.command+" "+c.arguments, namesNotebook, "use -force")
+				advice := "use -force"
+				if strings.HasSuffix(c.command, "-move-data") {
+					advice = "add -force to -move-data"
+				}
+
+				asked.fails(c.command+" "+c.arguments, namesNotebook, advice)
 				server.expectNotebookUntouched()
 
 				asked.succeeds(c.command + " -force " + c.arguments)
@@ -149,4 +154,48 @@ func TestADrainNamesATakenPodUnlessItWaitsForIt(t *testing.T) {
 		}
 		b.succeeds("drain n1", "n1 is drained.")
 	})
+}
+
+func TestDrainAndLeaveSayWhatTheyDeleteAndWaitFor(t *testing.T) {
+	const manifests = `
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: cache}
+spec:
+  selector: {matchLabels: {app: cache}}
+  template:
+    metadata: {labels: {app: cache}}
+    spec:
+      nodeSelector: {kubernetes.io/hostname: w1}
+      containers: [{name: c, image: c, volumeMounts: [{name: v, mountPath: /v}]}]
+      volumes: [{name: v, emptyDir: {}}]
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata: {name: guard}
+spec: {minAvailable: 1, selector: {matchLabels: {app: cache}}}
+`
+
+	for _, line := range []string{"drain -force w1", "leave -move-data -force"} {
+		withUnreplacedPod(t, func(server, worker commandBench) {
+			ctx := server.t.Context()
+			if _, _, err := server.node.Apply(ctx, []byte(manifests)); err != nil {
+				server.t.Fatal(err)
+			}
+			time.Sleep(10 * time.Second)
+
+			time.AfterFunc(5*time.Minute, func() {
+				if _, err := server.node.Budgets.Delete(ctx, "default/guard"); err != nil {
+					server.t.Error(err)
+				}
+			})
+
+			asked := server
+			if strings.HasPrefix(line, "leave") {
+				asked = worker
+			}
+			asked.succeeds(line, "emptyDir and ephemeral volumes of the pods default/cache-",
+				"w1 still has the pods default/cache-", "default/guard")
+		})
+	}
 }

@@ -7,6 +7,7 @@ import (
 	"flag"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/mover"
@@ -80,7 +81,12 @@ func leaveCluster(ctx context.Context, call *Call, n *Node) error {
 	defer n.leaving.Unlock()
 
 	flags := call.Flags.(*leaveFlags)
-	err := n.whileReporting(ctx, call, func() error {
+	if err := n.printScratchPods(ctx, call, n.Name(), true); err != nil {
+		return err
+	}
+
+	describeWait := func(ctx context.Context) string { return n.describeLeave(ctx, flags) }
+	err := n.whileReporting(ctx, call, describeWait, func() error {
 		if flags.moveData {
 			return mover.Leave(ctx, n.Node, flags.RemoveOptions)
 		}
@@ -94,7 +100,7 @@ func leaveCluster(ctx context.Context, call *Call, n *Node) error {
 	}
 
 	if errors.Is(err, cluster.ErrNodeInUse) {
-		return fmt.Errorf("%w. To leave all the same, use -force", err)
+		return fmt.Errorf("%w. To leave all the same, %s", err, adviseForce(flags.moveData))
 	}
 	if errors.Is(err, raftstore.ErrNoMajority) && !n.IsWorker() {
 		return fmt.Errorf("%w. %s", err, n.Store.Quorum().Advice())
@@ -122,18 +128,39 @@ func (n *Node) noteIfLeft() {
 	}
 }
 
-func (p *program) adviseOnLeave(f *leaveFlags, loss *cluster.LossError) string {
-	if len(loss.PodFiles) > 0 {
-		return p.adviseOnPodFiles(loss.Node) + ". To leave all the same, use -force"
-	}
-	if len(loss.Claims)+len(loss.Volumes) > 0 && !f.moveData {
-		return "To move the data to other nodes first, use -move-data. To leave all the same, use -force"
-	}
-	if len(loss.AddonData) > 0 {
-		return "No other server takes a copy; check their disks. To leave all the same, use -force"
+// describeLeave also speaks for the transfers of a worker, which cannot list them.
+func (n *Node) describeLeave(ctx context.Context, f *leaveFlags) string {
+	text := n.describeDrain(ctx, n.Name())
+	if text != "" || !f.moveData || !n.IsWorker() {
+		return text
 	}
 
-	return "To leave all the same, use -force"
+	// The node is cordoned while its claims move, and is drained afterwards.
+	row, err := n.Nodes.Get(ctx, n.Name())
+	if err != nil || !row.Value.Cordoned || row.Value.IsDraining() {
+		return ""
+	}
+
+	return fmt.Sprintf(`the claims of %s are moving; "%s volume list" on a server shows what each waits for`,
+		n.Name(), n.program.Name)
+}
+
+func (p *program) adviseOnLeave(f *leaveFlags, loss *cluster.LossError) string {
+	var advice []string
+	if len(loss.PodFiles) > 0 {
+		advice = append(advice, p.adviseOnPodFiles(loss.Node))
+	}
+	if len(loss.AddonData) > 0 {
+		advice = append(advice, "No other server takes a copy; check their disks")
+	}
+
+	force := "To leave all the same, " + adviseForce(f.moveData)
+	if len(loss.Claims)+len(loss.Volumes) > 0 && !f.moveData {
+		advice = append(advice, "To move the data to other nodes first, use -move-data")
+		force += "; without -move-data, that leaves the data behind"
+	}
+
+	return strings.Join(append(advice, force), ". ")
 }
 
 func forgetNode(ctx context.Context, call *Call, n *Node) error {

@@ -85,7 +85,13 @@ func (n *Node) stageProgram(ctx context.Context, fileName string, content io.Rea
 	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
 
 	path := filepath.Join(dir, fileName)
-	if err := copyToFile(path, content); err != nil {
+	size, err := n.copyProgram(ctx, path, content)
+	if err != nil {
+		return err
+	}
+
+	// The image store keeps the program twice: packed and unpacked.
+	if err := n.Registry.MakeRoom(ctx, dir, 2*size); err != nil {
 		return err
 	}
 
@@ -93,12 +99,28 @@ func (n *Node) stageProgram(ctx context.Context, fileName string, content io.Rea
 	return err
 }
 
-func copyToFile(path string, content io.Reader) error {
+// copyProgram does not know the size in advance, so it asks for room piece by piece.
+func (n *Node) copyProgram(ctx context.Context, path string, content io.Reader) (size int64, err error) {
+	const pieceBytes = 1 << 20
+
 	file, err := os.Create(path)
 	if err != nil {
-		return err
+		return 0, err
 	}
+	defer func() { err = errors.Join(err, file.Close()) }()
 
-	_, err = io.Copy(file, content)
-	return errors.Join(err, file.Close())
+	for {
+		if err := n.Registry.MakeRoom(ctx, filepath.Dir(path), pieceBytes); err != nil {
+			return size, err
+		}
+
+		copied, err := io.CopyN(file, content, pieceBytes)
+		size += copied
+		if errors.Is(err, io.EOF) {
+			return size, nil
+		}
+		if err != nil {
+			return size, err
+		}
+	}
 }

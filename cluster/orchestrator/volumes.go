@@ -120,8 +120,11 @@ func describeTransfer(t mover.Transfer) string {
 
 const progressInterval = 5 * time.Second
 
-// whileReporting calls wait, and meanwhile prints each change of the transfers that are under way.
-func (n *Node) whileReporting(ctx context.Context, call *Call, wait func() error) error {
+// whileReporting calls wait, and meanwhile prints each change of the transfers that are under way, and of what
+// describeWait returns. describeWait may be nil.
+func (n *Node) whileReporting(
+	ctx context.Context, call *Call, describeWait func(context.Context) string, wait func() error,
+) error {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 
@@ -129,7 +132,7 @@ func (n *Node) whileReporting(ctx context.Context, call *Call, wait func() error
 	defer cancel()
 
 	wg.Go(func() {
-		printed := map[string]string{}
+		printed, printedWait := map[string]string{}, ""
 		for retry.Sleep(ctx, progressInterval) {
 			transfers, _ := mover.List(ctx, n.Node) // a worker cannot, and wait reports any other error
 			for _, t := range transfers {
@@ -137,6 +140,14 @@ func (n *Node) whileReporting(ctx context.Context, call *Call, wait func() error
 					printed[t.ID] = text
 					fmt.Fprintf(call.Stdout, "%s: %s\n", strings.Join(t.Claims, ", "), text)
 				}
+			}
+
+			if describeWait == nil {
+				continue
+			}
+			if text := describeWait(ctx); text != "" && text != printedWait {
+				printedWait = text
+				fmt.Fprintf(call.Stdout, "Waiting: %s.\n", text)
 			}
 		}
 	})
@@ -161,13 +172,13 @@ func moveVolume(ctx context.Context, call *Call, n *Node) error {
 	}
 
 	var done mover.Transfer
-	err := n.whileReporting(ctx, call, func() (err error) {
+	err := n.whileReporting(ctx, call, nil, func() (err error) {
 		done, err = mover.Move(ctx, n.Node, claimKey(call.Args[0]), opts)
 		return err
 	})
 
 	if errors.Is(err, mover.ErrInUse) && done.ID == "" { // a transfer that has begun has it for files that change
-		return fmt.Errorf("%w. %s", err, deletePodsAdvice)
+		return fmt.Errorf("%w. %s, use -force", err, deletePodsAdvice)
 	}
 	if err != nil {
 		return err

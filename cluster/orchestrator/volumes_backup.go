@@ -119,7 +119,7 @@ func sendVolumeBackup(ctx context.Context, call *Call) error {
 
 func restoreVolume(ctx context.Context, call *Call, n *Node) error {
 	var done mover.Transfer
-	err := n.whileReporting(ctx, call, func() (err error) {
+	err := n.whileReporting(ctx, call, nil, func() (err error) {
 		done, err = mover.Restore(ctx, n.Node, claimKey(call.Args[0]), call.Stdin, *call.Flags.(*mover.RestoreOptions))
 		return err
 	})

@@ -67,6 +67,5 @@ func (v *validator) checkSavable(prefix string, p *Pod) {
 
 // isLostBySave is true of a volume whose data outlasts a kept pod's end, but not its leaving the node.
 func (v Volume) isLostBySave() bool {
-	isEmptyDir := v.Claim == "" && v.HostPath == "" && len(v.Files) == 0 && v.Other == "" && v.laterKind() == ""
-	return isEmptyDir && !v.Memory || v.Ephemeral != nil
+	return v.IsEmptyDir() && !v.Memory || v.Ephemeral != nil
 }

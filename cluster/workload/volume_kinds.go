@@ -29,6 +29,12 @@ const (
 	kindEphemeral = "ephemeral"
 )
 
+// IsEmptyDir reports whether the volume has no source. Such a volume starts empty, on disk or in memory, and is deleted
+// when its pod leaves the node.
+func (v Volume) IsEmptyDir() bool {
+	return v.Claim == "" && v.HostPath == "" && len(v.Files) == 0 && v.Other == "" && v.laterKind() == ""
+}
+
 // laterKind returns "" unless the volume is of one of those kinds.
 func (v Volume) laterKind() string {
 	switch {

@@ -16,10 +16,10 @@ import (
 )
 
 func (s sharedStore) ReadArchive(
-	ctx context.Context, archive io.Reader, use func(context.Context, blobshare.Archive),
+	ctx context.Context, archive io.Reader, makeRoom blobshare.MakeRoom, use func(context.Context, blobshare.Archive),
 ) error {
 	return s.call(ctx, "reading the archive", func(ctx context.Context) error {
-		return s.withArchive(ctx, archive, func(a *spooledArchive) error {
+		return s.withArchive(ctx, archive, makeRoom, func(a *spooledArchive) error {
 			entries, err := a.listImages(ctx, a.joinPlatforms)
 			switch {
 			case err != nil:

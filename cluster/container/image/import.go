@@ -14,6 +14,8 @@ import (
 
 	"github.com/opencontainers/go-digest"
 	oci "github.com/opencontainers/image-spec/specs-go/v1"
+
+	"github.com/clusterparts/clusterparts/cluster/container/internal/blobshare"
 )
 
 const (
@@ -48,7 +50,7 @@ func (s *Store) Import(ctx context.Context, archive io.Reader, o ImportOptions) 
 	}
 
 	err = s.call(ctx, "importing an archive", func(ctx context.Context) error {
-		return s.withArchive(ctx, archive, func(a *spooledArchive) error {
+		return s.withArchive(ctx, archive, nil, func(a *spooledArchive) error {
 			entries, err := a.listImages(ctx, a.choosePlatform)
 			if err != nil {
 				return err
@@ -67,9 +69,12 @@ func (s *Store) Import(ctx context.Context, archive io.Reader, o ImportOptions) 
 }
 
 // withArchive calls f with the files of an archive, and removes the files afterwards.
-func (s *Store) withArchive(ctx context.Context, archive io.Reader, f func(*spooledArchive) error) error {
+func (s *Store) withArchive(
+	ctx context.Context, archive io.Reader, makeRoom blobshare.MakeRoom, f func(*spooledArchive) error,
+) error {
 	return s.withSpool(func(sp *spool) error {
 		a := &spooledArchive{spool: sp, byPath: map[string]oci.Descriptor{}, links: map[string]string{}}
+		a.makeRoom = makeRoom
 		if err := a.read(ctx, archive); err != nil {
 			return err
 		}
@@ -82,6 +87,8 @@ type spooledArchive struct {
 	*spool
 	byPath map[string]oci.Descriptor
 	links  map[string]string // Docker writes a layer that comes twice as a symbolic link
+
+	makeRoom blobshare.MakeRoom // may be nil
 }
 
 // archiveInput counts what is read, and tells the reader's errors from those of the format.
@@ -123,6 +130,10 @@ func (a *spooledArchive) read(ctx context.Context, archive io.Reader) error {
 func (a *spooledArchive) readEntries(ctx context.Context, entries *tar.Reader, in *archiveInput) error {
 	cfg, written := &a.store.cfg, int64(0)
 	copyEntry := func(w io.Writer) error {
+		if a.makeRoom != nil {
+			w = a.makeRoom.Guard(ctx, a.dir, w)
+		}
+
 		for {
 			n, err := io.CopyN(w, entries, 4<<20)
 			written += n

@@ -37,7 +37,7 @@ func without(list []string, name string) []string {
 func (r *Registry) storeBlob(
 	ctx context.Context, repository string, id digest.Digest, body io.Reader, maxBytes int64,
 ) error {
-	path, size, err := r.dir.receive(id, body, maxBytes)
+	path, size, err := r.receive(ctx, id, body, maxBytes)
 	if err != nil {
 		return err
 	}
@@ -118,12 +118,6 @@ func (r *Registry) getBlob(w http.ResponseWriter, q request) error {
 		return err
 	}
 
-	if q.Method == http.MethodHead {
-		if err := r.reserve(q, id); err != nil {
-			return err
-		}
-	}
-
 	row, err := r.blobs.Get(q.Context(), id.String())
 	if errors.Is(err, raftstore.ErrNotFound) || err == nil && !slices.Contains(row.Value.Repositories, q.repository) {
 		return unknownBlob(id)
@@ -136,6 +130,14 @@ func (r *Registry) getBlob(w http.ResponseWriter, q request) error {
 		return err
 	}
 	defer blob.Close()
+
+	if q.Method == http.MethodHead {
+		if err := r.reserveFound(q, id, r.blobs.Prefix()+id.String()); errors.Is(err, raftstore.ErrNotFound) {
+			return unknownBlob(id)
+		} else if err != nil {
+			return err
+		}
+	}
 
 	w.Header().Set("Content-Type", "application/octet-stream")
 	w.Header().Set("Docker-Content-Digest", id.String())

@@ -24,7 +24,7 @@ func (s *sweeper) collectImages(ctx context.Context) error {
 		return nil
 	}
 
-	unused, err := s.findUnused(ctx, "", func(m *storedManifest) bool { return !m.isOld() })
+	unused, err := s.findUnused(ctx, "", func(m *storedManifest) bool { return !m.isOld() && !m.isRecent })
 	if err != nil {
 		return err
 	}
@@ -51,7 +51,8 @@ func (r *Registry) trimReplaced(ctx context.Context, repository string, tags ...
 	}
 
 	unused, err := r.findUnused(ctx, repository, func(m *storedManifest) bool {
-		return !m.isOld() && slices.ContainsFunc(tags, func(tag string) bool { return slices.Contains(m.Tags, tag) })
+		hasHadTag := slices.ContainsFunc(tags, func(tag string) bool { return slices.Contains(m.Tags, tag) })
+		return !m.isOld() && !m.isRecent && hasHadTag
 	})
 
 	for c, images := range unused {
@@ -76,8 +77,9 @@ func (r *Registry) findUnused(
 	unused := map[*contents][]*storedManifest{}
 	for _, c := range all {
 		for _, m := range c.untagged() {
-			_, err := r.reserved.Get(ctx, m.id.String(), raftstore.Local())
-			if errors.Is(err, raftstore.ErrNotFound) && isSelected(m) {
+			row, err := r.reserved.Get(ctx, m.id.String(), raftstore.Local())
+			m.isRecent = !errors.Is(err, raftstore.ErrNotFound)
+			if (!m.isRecent || row.Value.IsOver) && isSelected(m) {
 				unused[c] = append(unused[c], m)
 			}
 		}

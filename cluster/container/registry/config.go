@@ -36,8 +36,8 @@ type Config struct {
 
 	// KeepUnused is how long an image stays that has neither a tag nor a user: see Image.UsedBy. The time starts again
 	// when the server that collects restarts. Such images go earlier, the oldest first, while a disk that has them
-	// has less than 15% and less than 10 GiB free. Give all servers the same value. Default: images are not collected;
-	// at least 1 second.
+	// has less than 15% and less than 10 GiB free, or has no room for a push: see Registry.MakeRoom. Give all servers
+	// the same value. Default: images are not collected; at least 1 second.
 	KeepUnused time.Duration
 
 	// MaxReplaced limits the unused images that a tag leaves behind. A push to a tag through this node removes at

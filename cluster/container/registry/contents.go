@@ -37,6 +37,9 @@ type storedManifest struct {
 
 	// These are set only within a deletion. isBeingPushed means that a push from Go has reserved the manifest.
 	isReserved, isBeingPushed bool
+	// isRecent means that a client has pushed the manifest over HTTP within Config.CollectAfter, and may still deploy
+	// it by its digest. Only findUnused sets it.
+	isRecent bool
 }
 
 type storedTag struct {

@@ -33,7 +33,7 @@ func (r *Registry) replicateAll(ctx context.Context, ids []digest.Digest) error 
 		running.Go(func() {
 			for i := worker; i < len(ids) && ctx.Err() == nil; i += parallelBlobs {
 				err := r.replicate(ctx, ids[i])
-				for since := time.Now(); errors.Is(err, ErrUnavailable) && !storedir.IsDiskFull(err) &&
+				for since := time.Now(); errors.Is(err, ErrUnavailable) &&
 					time.Since(since) < copyPatience && retry.Sleep(ctx, time.Second/4); {
 					err = r.replicate(ctx, ids[i])
 				}
@@ -64,6 +64,9 @@ func (r *Registry) replicate(ctx context.Context, id digest.Digest) error {
 	places := nodes.rank(id, row.Value.Holders)
 	var failures []error
 	for missing := max(min(wantedCopies, len(places)), 1); missing > 0; {
+		if full := slices.IndexFunc(failures, storedir.IsDiskFull); len(places) == 0 && full >= 0 {
+			return failures[full]
+		}
 		if len(places) == 0 {
 			return fmt.Errorf("%w to keep %s: %w", ErrUnavailable, id, errors.Join(failures...))
 		}
@@ -117,6 +120,10 @@ func (r *Registry) copyBlob(ctx context.Context, id digest.Digest) error {
 
 	nodes, err := r.readNodes(ctx)
 	if err != nil {
+		return err
+	}
+
+	if err := r.ensureRoom(ctx, string(r.dir), b.Size); err != nil { // or each sweep would fetch a part in vain
 		return err
 	}
 

@@ -1,6 +1,7 @@
 package registry
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -71,14 +72,16 @@ func (d directory) claim() (*os.File, error) {
 }
 
 // receive writes a blob to a temporary file, which the caller removes, and checks its digest.
-func (d directory) receive(id digest.Digest, body io.Reader, maxBytes int64) (path string, size int64, err error) {
-	file, err := os.CreateTemp(d.join(uploadsDir), "")
+func (r *Registry) receive(
+	ctx context.Context, id digest.Digest, body io.Reader, maxBytes int64,
+) (path string, size int64, err error) {
+	file, err := os.CreateTemp(r.dir.join(uploadsDir), "")
 	if err != nil {
 		return "", 0, fmt.Errorf("receiving blob %s: %w", id, err)
 	}
 
 	digester := id.Algorithm().Digester()
-	size, err = copyAtMost(io.MultiWriter(file, digester.Hash()), body, maxBytes)
+	size, err = copyAtMost(io.MultiWriter(r.guardFile(ctx, file), digester.Hash()), body, maxBytes)
 	if err == nil {
 		err = checkDigest(id, digester.Digest())
 	}

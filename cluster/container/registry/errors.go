@@ -37,6 +37,8 @@ func (e *refusal) Unwrap() error {
 	switch e.status {
 	case http.StatusRequestEntityTooLarge:
 		return image.ErrTooLarge
+	case http.StatusInsufficientStorage:
+		return image.ErrDiskFull
 	case http.StatusBadRequest:
 		return image.ErrInvalid
 	case http.StatusNotFound:

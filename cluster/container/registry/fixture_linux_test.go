@@ -63,6 +63,8 @@ type site struct {
 	t       *testing.T
 	members map[string]*member
 	tune    func(*cluster.Parts) // may be nil
+
+	nodesDir string // may be empty
 }
 
 type member struct {
@@ -114,6 +116,7 @@ func openSite(s *site, nodes, workers int, outside http.RoundTripper, change fun
 		Nodes:    nodes,
 		Workers:  workers,
 		InMemory: true,
+		Dir:      s.nodesDir,
 		Configure: func(c *cluster.Config) {
 			m := s.members[c.Name]
 			log := slog.New(slog.NewTextHandler(m, &slog.HandlerOptions{Level: slog.LevelWarn}))

@@ -134,6 +134,9 @@ func (r *Registry) putManifest(w http.ResponseWriter, q request) error {
 	if err := r.storeManifest(q.Context(), q.repository, id, tags, m, data); err != nil {
 		return err
 	}
+	if err := r.passOnReservations(q.Context(), id, m, len(tags) > 0); err != nil { // the image is stored all the same
+		r.cfg.Logger.Warn("a removal of the image will free its files only later", "error", err)
+	}
 	r.trimReplaced(q.Context(), q.repository, tags...)
 
 	if m.Subject != nil {
@@ -273,8 +276,8 @@ func (r *Registry) getManifest(w http.ResponseWriter, q request) error {
 	}
 
 	if q.Method == http.MethodHead && q.reference == id.String() { // the client may be about to name it in an index
-		if err := r.reserve(q, id); err != nil {
-			return err
+		if err := r.reserveFound(q, id, r.manifests.Prefix()+manifestKey(q.repository, id)); err != nil {
+			return orUnknownManifest(err)
 		}
 	}
 
@@ -332,6 +335,7 @@ func (r *Registry) deleteManifest(w http.ResponseWriter, q request) error {
 		return err
 	}
 
+	var removed []*storedManifest
 	_, err = r.node.Store.Update(q.Context(), func(tx *raftstore.Tx) error {
 		if q.reference != id.String() {
 			return r.tags.DeleteTx(tx, tagKey(q.repository, q.reference))
@@ -340,6 +344,9 @@ func (r *Registry) deleteManifest(w http.ResponseWriter, q request) error {
 		if _, err := tx.Get(r.manifests.Prefix() + manifestKey(q.repository, id)); err != nil { // it may be damaged
 			return orUnknownManifest(err)
 		}
+
+		row, _ := r.manifests.GetTx(tx, manifestKey(q.repository, id)) // the sweeps find the blobs of a damaged row
+		removed = []*storedManifest{{manifestRow: row.Value}}
 
 		for kv := range tx.Range(raftstore.Range{Prefix: r.tagsOf(q.repository).Prefix()}) {
 			var tagged digest.Digest
@@ -352,6 +359,7 @@ func (r *Registry) deleteManifest(w http.ResponseWriter, q request) error {
 	})
 
 	if err == nil {
+		r.releaseBlobs(q.Context(), removed)
 		w.WriteHeader(http.StatusAccepted)
 	}
 

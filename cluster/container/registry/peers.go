@@ -13,7 +13,6 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster"
-	"github.com/clusterparts/clusterparts/cluster/container/image"
 	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
@@ -203,7 +202,7 @@ func (p *peers) ask(ctx context.Context, node, method, path string, offset int64
 
 	response.Body.Close()
 	if response.StatusCode == http.StatusInsufficientStorage {
-		return nil, fmt.Errorf("node %s: %w", node, image.ErrDiskFull)
+		return nil, noRoom(node)
 	}
 	if response.StatusCode == http.StatusNotFound {
 		return nil, fmt.Errorf("node %s: %w", node, errNoCopy)

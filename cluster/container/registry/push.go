@@ -45,9 +45,9 @@ func (r *Registry) Push(ctx context.Context, name, to string) (pinned string, er
 
 func (r *Registry) copyFromStore(
 	ctx context.Context, images blobshare.Store, name string, target imageName,
-) (digest.Digest, error) {
+) (_ digest.Digest, err error) {
 	reservations := r.newReservations()
-	defer reservations.release(ctx)
+	defer func() { reservations.finish(ctx, err) }()
 
 	data, err := images.Export(ctx, name, func(ctx context.Context, id string, blob io.Reader) error {
 		if err := reservations.add(ctx, digest.Digest(id)); err != nil {
@@ -116,7 +116,7 @@ func (r *Registry) storeArchive(
 
 	err = r.callWithImages(ctx, doing, func(ctx context.Context, images blobshare.Store) error {
 		var failure error // apart from the errors of reading
-		err := images.ReadArchive(ctx, archive, func(ctx context.Context, a blobshare.Archive) {
+		err := images.ReadArchive(ctx, archive, r.ensureRoom, func(ctx context.Context, a blobshare.Archive) {
 			stored, failure = r.storeFiles(ctx, a, target)
 		})
 		return errors.Join(err, failure)
@@ -142,9 +142,9 @@ func (r *Registry) storeFiles(ctx context.Context, a blobshare.Archive, target *
 // storeImages sets the names only when all images are stored.
 func (r *Registry) storeImages(
 	ctx context.Context, a blobshare.Archive, images []namedImage, needed []digest.Digest,
-) error {
+) (err error) {
 	reservations := r.newReservations()
-	defer reservations.release(ctx)
+	defer func() { reservations.finish(ctx, err) }()
 
 	if err := reservations.add(ctx, needed...); err != nil {
 		return err
@@ -157,7 +157,7 @@ func (r *Registry) storeImages(
 		}
 	}
 
-	_, err := r.node.Store.Update(ctx, func(tx *raftstore.Tx) error {
+	_, err = r.node.Store.Update(ctx, func(tx *raftstore.Tx) error {
 		for _, img := range images {
 			if err := r.setNameTx(tx, img.name, img.id); err != nil {
 				return fmt.Errorf("setting the name %s: %w", img.name, err)

@@ -7,6 +7,7 @@ import (
 	"os"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
@@ -38,6 +39,9 @@ type Registry struct {
 
 	// blobLocks, by digest, are held across a file's change and that of its row.
 	blobLocks chans.Locks
+
+	collecting  chans.Locks               // has one key: see collectForRoom
+	lastRefusal atomic.Pointer[time.Time] // of a write, for lack of room
 
 	life      context.Context
 	stop      context.CancelCauseFunc

@@ -40,8 +40,8 @@ func (e *InUseError) Error() string {
 // and also the image unless the image has another tag or a user. For a name with a digest, Remove removes the image
 // with all its tags. The platforms and signatures of an image go with the image, unless they are needed otherwise.
 //
-// The servers that are up delete the files at once. The files that a client has pushed over HTTP within
-// Config.CollectAfter stay for the collector, since the push may still be going on.
+// The servers that are up delete the files at once. The files that a push in progress needs stay. A push over HTTP
+// counts as in progress until its manifest arrives, or for Config.CollectAfter.
 //
 // Errors: *InUseError, image.ErrNotFound, *clusterparts.FieldError, ErrNoNode, cluster.ErrNoStore on a worker,
 // clusterparts.ErrClosed, ctx's and the store's.
@@ -130,8 +130,8 @@ type PruneOptions struct {
 }
 
 // Prune removes at once all images that have neither a tag nor a user, and returns the images. Prune leaves the images
-// that a client has pushed over HTTP within Config.CollectAfter, and the images that were imported by their digests.
-// Prune skips a repository that has a damaged image: see Image.Damaged.
+// that were imported by their digests, and those that a client has pushed without a tag within Config.CollectAfter,
+// since their index may follow. Prune skips a repository that has a damaged image: see Image.Damaged.
 //
 // Errors: ErrNoNode, cluster.ErrNoStore on a worker, clusterparts.ErrClosed, ctx's and the store's. The images that
 // were removed before an error are returned with the error.

@@ -151,6 +151,15 @@ func (in *incomingSnapshot) receiveBlobs(ctx context.Context, node snapshots.Lin
 		return err
 	}
 
+	// A save that has failed is repeated, so one that cannot fit must not send anything.
+	var bytes int64
+	for _, blob := range missing {
+		bytes += blob.Size
+	}
+	if err := in.ensureRoom(ctx, string(in.dir), bytes); err != nil {
+		return err
+	}
+
 	if err := blobshare.WriteMessage(node, blobshare.Wanted{Blobs: digestsOf(missing)}); err != nil {
 		return fmt.Errorf("asking the pod's node for the blobs: %w", err)
 	}

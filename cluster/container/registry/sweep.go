@@ -80,7 +80,7 @@ func (s *sweeper) sweepRegularly(ctx context.Context) {
 		err := r.call(ctx, func(ctx context.Context) (err error) { nodes, err = r.readNodes(ctx); return err })
 
 		// A disk that is short for other reasons does not bring each sweep forward.
-		isFilling := r.countArrivals() != arrivals && r.measureShortage() > 0
+		isFilling := r.countArrivals() != arrivals && r.measureShortage(0) > 0
 		if err == nil && (time.Since(last) >= interval || !maps.Equal(nodes, swept) || isFilling) {
 			arrivals = r.countArrivals()
 			last, swept, err = time.Now(), nodes, r.call(ctx, s.sweep)
@@ -133,9 +133,7 @@ func (s *sweeper) repairAndCollect(ctx context.Context) error {
 		s.sweepSources(ctx, nodes, collects))
 
 	// Images come last, since their removal makes the rows above stale.
-	if isComplete { // or a removal would free no file
-		err = errors.Join(err, s.makeRoom(ctx))
-	}
+	err = errors.Join(err, s.collectForRoom(ctx, 0))
 
 	if !collects {
 		s.unusedImages = nil // they may be used meanwhile

@@ -19,7 +19,7 @@ type tables struct {
 	manifests *table.Table[manifestRow]   // by manifestKey
 	tags      *table.Table[digest.Digest] // by tagKey
 	sources   *table.Table[sourcesRow]    // by sourcesKey
-	reserved  *table.Table[struct{}]      // see reservations.go
+	reserved  *table.Table[reservation]   // see reservations.go
 }
 
 // blobRow is a blob, or the bytes of a manifest. Each new use writes the row, which keeps the collector away.
@@ -72,7 +72,7 @@ func newTables(s *raftstore.Store) tables {
 	return tables{
 		blobs: table.New[blobRow](s, keyPrefix+"blobs/"), manifests: table.New[manifestRow](s, keyPrefix+"manifests/"),
 		tags: table.New[digest.Digest](s, keyPrefix+"tags/"), sources: table.New[sourcesRow](s, keyPrefix+"sources/"),
-		reserved: table.New[struct{}](s, keyPrefix+"reserved/"),
+		reserved: table.New[reservation](s, keyPrefix+"reserved/"),
 	}
 }
 

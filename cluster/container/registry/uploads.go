@@ -14,6 +14,8 @@ import (
 	"time"
 
 	"github.com/opencontainers/go-digest"
+
+	"github.com/clusterparts/clusterparts/cluster/container/internal/storedir"
 )
 
 const maxUploads = 1000 // of one node
@@ -103,7 +105,7 @@ func (r *Registry) startUpload(w http.ResponseWriter, q request) error {
 
 	if id, err := parseDigest(query.Get("mount")); err == nil &&
 		r.mountBlob(q.Context(), q.repository, id, isSource) == nil {
-		return answerCreated(w, q, "blobs", id)
+		return r.answerStored(w, q, id)
 	}
 
 	if query.Has("digest") {
@@ -114,7 +116,7 @@ func (r *Registry) startUpload(w http.ResponseWriter, q request) error {
 		if err != nil {
 			return err
 		}
-		return answerCreated(w, q, "blobs", id)
+		return r.answerStored(w, q, id)
 	}
 
 	name := rand.Text()
@@ -129,6 +131,14 @@ func (r *Registry) startUpload(w http.ResponseWriter, q request) error {
 
 	w.WriteHeader(http.StatusAccepted)
 	return nil
+}
+
+// answerStored ends an upload or a mount.
+func (r *Registry) answerStored(w http.ResponseWriter, q request, id digest.Digest) error {
+	if err := r.reserveStored(q.Context(), id); err != nil {
+		return err
+	}
+	return answerCreated(w, q, "blobs", id)
 }
 
 func answerCreated(w http.ResponseWriter, q request, kind string, id digest.Digest) error {
@@ -164,7 +174,7 @@ func (r *Registry) continueUpload(w http.ResponseWriter, q request) error {
 	case http.MethodPut:
 		return r.finishUpload(w, q, u)
 	case http.MethodPatch:
-		err := u.appendChunk(q, r.cfg.MaxBlobBytes)
+		err := r.appendChunk(q, u)
 		u.describe(w, q)
 		if err == nil {
 			w.WriteHeader(http.StatusAccepted)
@@ -202,7 +212,7 @@ func (r *Registry) forwardUpload(w http.ResponseWriter, q request, owner string)
 }
 
 // appendChunk keeps what has arrived if the client fails, and gives the upload up if it has no room.
-func (u *upload) appendChunk(q request, maxBytes int64) error {
+func (r *Registry) appendChunk(q request, u *upload) error {
 	if text := q.Header.Get("Content-Range"); text != "" {
 		var first, last int64
 		_, err := fmt.Sscanf(strings.TrimPrefix(text, "bytes "), "%d-%d", &first, &last)
@@ -217,16 +227,17 @@ func (u *upload) appendChunk(q request, maxBytes int64) error {
 		return fmt.Errorf("appending to the upload: %w", err)
 	}
 
-	n, err := copyAtMost(io.MultiWriter(file, u.digester.Hash()), q.Body, maxBytes-u.size)
+	maxBytes := r.cfg.MaxBlobBytes
+	n, err := copyAtMost(io.MultiWriter(r.guardFile(q.Context(), file), u.digester.Hash()), q.Body, maxBytes-u.size)
 	u.size, err = u.size+n, errors.Join(err, file.Close())
-	u.isOver = u.size > maxBytes || errors.As(err, new(*os.PathError))
+	u.isOver = u.size > maxBytes || errors.As(err, new(*os.PathError)) || storedir.IsDiskFull(err)
 	return err
 }
 
 func (r *Registry) finishUpload(w http.ResponseWriter, q request, u *upload) error {
 	id, err := parseDigest(q.URL.Query().Get("digest"))
 	if err == nil {
-		err = u.appendChunk(q, r.cfg.MaxBlobBytes)
+		err = r.appendChunk(q, u)
 	}
 	if err != nil {
 		return err
@@ -240,7 +251,7 @@ func (r *Registry) finishUpload(w http.ResponseWriter, q request, u *upload) err
 		return err
 	}
 
-	return answerCreated(w, q, "blobs", id)
+	return r.answerStored(w, q, id)
 }
 
 func (u *upload) verify(id digest.Digest) error {

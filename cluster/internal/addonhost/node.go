@@ -43,4 +43,16 @@ type Node interface {
 	// server. The keys of unfinished pods are sorted. A finished pod counts until it is deleted, and the pod that has
 	// ended last comes first. The caller may modify the results.
 	PlacedPods() (unfinished, finished []string)
+
+	// DescribeDrain says what the drain of a node waits for, or returns "". For this server's own name, it also tells
+	// if its leave waits for that of another server. A worker knows only its own drain.
+	DescribeDrain(ctx context.Context, node string) (string, error)
+
+	// ListScratchPods returns the sorted keys of the pods whose empty or ephemeral volumes are deleted if a node is
+	// drained, or if it leaves. A worker knows only its own pods.
+	ListScratchPods(ctx context.Context, node string, isLeaving bool) ([]string, error)
+
+	// MeasureSpareDisk returns how many bytes may be written below dir while the node stays clear of the condition
+	// DiskPressure. The result is negative if the disk is too full already, and huge if its size is unknown.
+	MeasureSpareDisk(dir string) int64
 }

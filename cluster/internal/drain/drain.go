@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/internal/leader"
@@ -83,6 +84,79 @@ func describePodsLeft(pods []table.Row[*workload.Pod]) string {
 		return ""
 	}
 	return fmt.Sprintf("%d pods are left, such as %s", len(left), left[0].Key)
+}
+
+// DescribeWait says what the drain of a node waits for, or returns "" if the node has no drain, or nothing to wait for.
+func (d *Drainer) DescribeWait(ctx context.Context, name string) (string, error) {
+	v, err := d.cfg.AwaitCaches(ctx)
+	if err != nil {
+		return "", err
+	}
+
+	row, _ := v.Nodes.Get(name)
+	if !row.Value.IsDraining() {
+		return "", nil
+	}
+
+	var pods []string
+	for _, p := range v.Pods.By(workload.ByNode, name) {
+		if leader.LeavesOnDrain(p.Value) {
+			pods = append(pods, describePod(p.Value))
+		}
+	}
+	if len(pods) == 0 {
+		return "", nil
+	}
+
+	const maxNamed = 5
+	slices.Sort(pods)
+	text := name + " still has the pods " + strings.Join(pods[:min(len(pods), maxNamed)], ", ")
+	if len(pods) > maxNamed {
+		text += fmt.Sprintf(" and %d more", len(pods)-maxNamed)
+	}
+
+	status := row.Value.Status
+	if status.State != state.Up {
+		text += fmt.Sprintf("; the node is %s", status.State)
+	}
+	if status.Message != "" {
+		text += "; " + status.Message
+	}
+
+	return text, nil
+}
+
+func describePod(p *workload.Pod) string {
+	switch {
+	case p.Status.Stop == workload.Save:
+		return p.Key() + " (saving)"
+	case p.Status.Stop != "":
+		return p.Key() + " (stopping)"
+	}
+	return p.Key()
+}
+
+// ListScratchPods returns the sorted keys of the pods whose empty or ephemeral volumes a drain of their node deletes.
+// A node that leaves also stops the pods of DaemonSets.
+func (d *Drainer) ListScratchPods(ctx context.Context, name string, isLeaving bool) (keys []string, _ error) {
+	v, err := d.cfg.AwaitCaches(ctx)
+	if err != nil {
+		return nil, err
+	}
+
+	for _, row := range v.Pods.By(workload.ByNode, name) {
+		p := row.Value
+		isEvicted := !p.Finished() && !p.Protected && (isLeaving || leader.LeavesOnDrain(p))
+		isDeleted := func(v workload.Volume) bool {
+			return (v.IsEmptyDir() || v.Ephemeral != nil) && (v.Memory || !p.KeepFiles)
+		}
+		if isEvicted && slices.ContainsFunc(p.Volumes, isDeleted) {
+			keys = append(keys, row.Key)
+		}
+	}
+
+	slices.Sort(keys)
+	return keys, nil
 }
 
 // check says what a node is waited for, or returns "" if the wait is over.

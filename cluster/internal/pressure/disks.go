@@ -47,6 +47,29 @@ func newDisk(dir, name string, bytes, inodes *shortage) *disk {
 func keepBytes(size int64) int64  { return min(size/10, 1<<30) }
 func keepInodes(size int64) int64 { return min(size/20, 50_000) }
 
+// maxMargin bounds the room that MeasureSpare leaves above the threshold, for what pods and the store write meanwhile.
+const maxMargin = 512 << 20
+
+// MeasureSpare returns how many bytes may be written below dir before its disk comes near the threshold of a shortage.
+// It uses only Dir and Disk.
+func (c Config) MeasureSpare(dir string) int64 {
+	var room Room
+	measureDisk(dir, &room)
+	if room.DiskBytes <= 0 {
+		return math.MaxInt64 / 2
+	}
+
+	least := keepBytes(room.DiskBytes)
+	if c.Disk > 0 {
+		own, _ := poddisk.DeviceOf(c.Dir)
+		if device, _ := poddisk.DeviceOf(dir); device == own {
+			least = c.Disk
+		}
+	}
+
+	return room.DiskFreeBytes - least - min(least/2, maxMargin)
+}
+
 // measureDisks takes the node's own disk from room. It returns the reason for the node's condition.
 func (m *Monitor) measureDisks(room Room) (reason string) {
 	m.listDisks()

@@ -52,8 +52,8 @@ type Store interface {
 		ctx context.Context, name string, put func(ctx context.Context, digest string, blob io.Reader) error,
 	) (manifest []byte, err error)
 	// ReadArchive takes an archive apart in a temporary directory, and calls use, after which the files are removed.
-	// Nothing is unpacked, and no platform is left out.
-	ReadArchive(ctx context.Context, archive io.Reader, use func(context.Context, Archive)) error
+	// Nothing is unpacked, and no platform is left out. Before each write it calls makeRoom, whose error ends it.
+	ReadArchive(ctx context.Context, archive io.Reader, makeRoom MakeRoom, use func(context.Context, Archive)) error
 	// KeepLayers returns the present Layers of the image with that ID in a lease, whatever has become of its name. It
 	// makes the lease survive a crash of the machine.
 	KeepLayers(ctx context.Context, lease, id string) ([]string, error)
