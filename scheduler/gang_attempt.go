@@ -142,15 +142,21 @@ func (s *sharedState) planMember(a *gangAttempt, p *engine.Pod) bool {
 	}
 	delete(a.Unplaced, podRefOf(p))
 	s.planPod(&a.Plan, p, nodes, opts)
-	if !a.mayWait || p == a.anchor || !s.isNominated(p) {
+	isWaiting, reason := a.mayWait && p != a.anchor && s.isNominated(p), "that has no more room in its domain"
+	if isWaiting {
+		reason = othersWait
+	}
+
+	// The Queue would leave a pod with feasible nodes in its backoff, where no change wakes it.
+	if why := a.Unplaced[podRefOf(p)]; why.Feasible > 0 {
+		ofGang := s.gangDiagnosis(gangKeyOf(p), reason)
+		ofGang.retryAt = why.retryAt
+		a.Unplaced[podRefOf(p)] = ofGang
+	}
+	if !isWaiting {
 		return len(a.Bind) > bound
 	}
 
-	if why := a.Unplaced[podRefOf(p)]; why.Feasible > 0 { // the Queue would retry it after each backoff
-		waits := s.gangDiagnosis(gangKeyOf(p), othersWait)
-		waits.retryAt = why.retryAt
-		a.Unplaced[podRefOf(p)] = waits
-	}
 	a.waiting = append(a.waiting, nominationOf(p))
 	s.assumeStarted(p) // the next members must fit beside it
 	return true

@@ -300,8 +300,7 @@ func (l *loop) repeatCalls(ctx context.Context, now time.Time) {
 func (l *loop) prepareRepeat(b Binding, now time.Time) bool {
 	a, eviction := b.assumption, l.evicting[b.Pod]
 	isEvicted := !a.evictedAt.IsZero()
-	isStranded := !l.presentNodes[b.Node] && !l.cfg.evictsLostPods() && l.cfg.AwaitPods == nil && a.isFailing
-	if isStranded || isEvicted && now.Sub(a.evictedAt) >= l.cfg.ConfirmWithin {
+	if isEvicted && now.Sub(a.evictedAt) >= l.cfg.ConfirmWithin {
 		l.releaseUnsettled(b)
 		return false
 	}

@@ -122,30 +122,60 @@ func TestFailingBindBlocksNoOtherPod(t *testing.T) {
 }
 
 func TestUnconfirmedPodLeavesALostNode(t *testing.T) {
-	for _, lostAfter := range []time.Duration{0, Never} {
-		synctest.Test(t, func(t *testing.T) {
-			c := &fakeCluster{}
-			c.bind = func(to scheduler.Placement) error {
-				c.hidden = to.Node == "lost"
-				return nil
-			}
-			c.putNode("lost", 1)
-			c.putPod("a", 1)
-			c.markSynced()
+	synctest.Test(t, func(t *testing.T) {
+		c := &fakeCluster{}
+		c.bind = func(to scheduler.Placement) error {
+			c.hidden = to.Node == "lost"
+			return nil
+		}
+		c.putNode("lost", 1)
+		c.putPod("a", 1)
+		c.markSynced()
 
-			cfg := c.config()
-			cfg.LostAfter = lostAfter
-			runLoop(t, cfg, func() {
-				advanceTime(time.Second)
-				c.putNode("n", 1)
-				c.nodes.Delete("lost", 0)
-				advanceTime(2 * time.Minute)
-				if c.nodeOf("a") != "n" {
-					t.Errorf("with LostAfter %v, the pod stays pending", lostAfter)
-				}
-			})
+		runLoop(t, c.config(), func() {
+			advanceTime(time.Second)
+			c.putNode("n", 1)
+			c.nodes.Delete("lost", 0)
+			advanceTime(2 * time.Minute)
+			if c.nodeOf("a") != "n" {
+				t.Error("the pod stays pending")
+			}
 		})
-	}
+	})
+}
+
+// The pods of missing nodes are left to the caller, and so is one that may be on such a node.
+func TestUnconfirmedPodKeepsItsRoomOnANodeThatReturns(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := &fakeCluster{hidden: true}
+		c.bind = func(to scheduler.Placement) error {
+			if to.Pod.Name != "a" {
+				t.Errorf("%s gets the room of a", to.Pod)
+			}
+			return nil
+		}
+		c.putNode("n", 1)
+		c.putPod("a", 1)
+		c.markSynced()
+
+		cfg := c.config()
+		cfg.LostAfter = Never
+		runLoop(t, cfg, func() {
+			advanceTime(time.Second)
+			c.nodes.Delete("n", 0)
+			advanceTime(2 * time.Minute)
+			if c.bindCount() < 2 {
+				t.Error("Bind is not repeated, so the caller would never see the pod on the missing node")
+			}
+
+			c.pods.Put("d/b", scheduler.Pod{
+				Namespace: "d", Name: "b", Priority: 1, Requests: scheduler.Resources{"cpu": 1},
+			}, 0)
+			advanceTime(time.Second)
+			c.putNode("n", 1)
+			advanceTime(2 * time.Minute)
+		})
+	})
 }
 
 func TestBindingOutlastsAWatchThatIsBehind(t *testing.T) {

@@ -66,6 +66,8 @@ func (l *loop) mayBind(b Binding) bool {
 		return l.state.Fits(b.Pod)
 	case l.cfg.AwaitPods != nil:
 		return !isVictim && l.state.Fits(b.Pod)
+	case !l.presentNodes[b.Node]: // it may return, so only Evict or the caller can take the pod off it
+		return !l.cfg.evictsLostPods()
 	}
 
 	// Only a success can end the doubt. The pod may be there already, so it needs no more than its room.
@@ -75,7 +77,7 @@ func (l *loop) mayBind(b Binding) bool {
 		_ = state.DeletePod(v.preemptor.String()) // which has reserved that room
 	}
 	lacksRoom := func(o scheduler.Objection) bool { return slices.Contains(roomFilters, o.Filter) }
-	return l.presentNodes[b.Node] && !slices.ContainsFunc(state.ExplainNode(b.Pod, b.Node), lacksRoom)
+	return !slices.ContainsFunc(state.ExplainNode(b.Pod, b.Node), lacksRoom)
 }
 
 // Reason says why the loop evicts a pod.

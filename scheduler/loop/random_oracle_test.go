@@ -133,11 +133,26 @@ func (o *promiseOracle) checkDecisions() {
 		}
 	}
 
+	for key, p := range last.placed {
+		if stored := o.s.pods[key]; stored != nil && stored.Node == "" && now.placed[key] == nil {
+			o.noteFailedBinding(p)
+		}
+	}
+
 	for _, p := range inKeyOrder(last.nominated) {
 		if o.s.pods[p.Key()] != nil && now.nominated[p.Key()] == nil && now.placed[p.Key()] == nil {
 			o.s.notef("  %s loses its nomination", p.Key())
 			o.checkLostReservation(p, last, placed, nominated)
 		}
+	}
+}
+
+// noteFailedBinding lets a pod preempt again whose partner has become a victim during the call. A placed pod holds only
+// its room, or one whose Bind keeps failing would block other preemptors.
+func (o *promiseOracle) noteFailedBinding(p *scheduler.Pod) {
+	m := o.s.with(inKeyOrder(o.last.placed)...).with(inKeyOrder(o.last.doomed)...)
+	if !m.without(m.podsWhere(isTerminating)...).meetsAffinity(p) {
+		delete(o.preemptions, p.Ref())
 	}
 }
 

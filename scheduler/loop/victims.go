@@ -89,7 +89,7 @@ func (l *loop) isNeedlessVictim(ref scheduler.PodRef) bool {
 		// The members go together or not at all, so once one is gone the rest follow.
 		return !v.gang.hasBegun && (l.isOutdatedGang(v.gang) || !l.chargeVictims(v.gang.members...))
 	}
-	return !l.preemptorWaits(v) || v.planned.Nominated != pod.Node || v.planned.Priority <= pod.Priority ||
+	return !l.preemptorNeeds(v, ref) || v.planned.Nominated != pod.Node || v.planned.Priority <= pod.Priority ||
 		!l.chargeVictims(ref)
 }
 
@@ -99,10 +99,32 @@ func (l *loop) chargeVictims(refs ...scheduler.PodRef) bool {
 		!slices.ContainsFunc(refs, func(ref scheduler.PodRef) bool { return !l.state.ChargeVictim(ref) })
 }
 
-// preemptorWaits reports whether a victim's preemptor still asks for the same room on the same node.
-func (l *loop) preemptorWaits(v victim) bool {
+// preemptorNeeds reports whether a victim's preemptor still asks for the same room on the same node. A spread counts no
+// victim, so the preemptor may have been placed already. Then it needs the leaving pods to go if its spread does.
+func (l *loop) preemptorNeeds(v victim, leaving ...scheduler.PodRef) bool {
 	now, _ := l.state.Pod(v.preemptor)
-	return now.Nominated != "" && now.Nominated == v.planned.Nominated && samePremises(&now, v.planned)
+	switch {
+	case !samePremises(&now, v.planned) || now.Terminating || now.Finished:
+		return false
+	case now.Node == "":
+		return now.Nominated != "" && now.Nominated == v.planned.Nominated
+	}
+
+	isSpread := func(o scheduler.Objection) bool { return o.Filter == scheduler.FilterSpread }
+	return len(now.Spread) > 0 &&
+		slices.ContainsFunc(l.forkSparing(leaving...).ExplainNode(v.preemptor, now.Node), isSpread)
+}
+
+// forkSparing returns a fork in which these victims stay. In the State itself they would lose their charges on the
+// budgets, and a call of Evict that is under way may read it.
+func (l *loop) forkSparing(refs ...scheduler.PodRef) *scheduler.State {
+	trial := l.state.Fork()
+	for _, ref := range refs {
+		pod, _ := trial.Pod(ref)
+		pod.Terminating = false
+		_ = trial.SetPod(pod) // this value comes from the State, and is accepted
+	}
+	return trial
 }
 
 // isOutdatedGang reports whether the reason of any member has changed. A member also goes for the sake of a preemptor
@@ -120,7 +142,7 @@ func (l *loop) isOutdatedGang(gang *gangEviction) bool {
 			return true
 		case v.preemptor == scheduler.PodRef{}:
 			isIncomplete = true
-		case v.preemptor != checked && !l.preemptorWaits(v):
+		case v.preemptor != checked && !l.preemptorNeeds(v, gang.members...):
 			return true
 		default:
 			checked = v.preemptor
@@ -135,15 +157,8 @@ func (l *loop) staysIncomplete(gang *gangEviction) bool {
 		return true
 	}
 
-	trial := l.state.Fork() // a call of Evict that is under way may read the State
-	for _, ref := range gang.members {
-		if l.victims[ref].preemptor == (scheduler.PodRef{}) {
-			pod, _ := trial.Pod(ref)
-			pod.Terminating = false
-			_ = trial.SetPod(pod) // this value comes from the State, and is accepted
-		}
-	}
-
+	isPreempted := func(ref scheduler.PodRef) bool { return l.victims[ref].reason() == Preempted }
+	trial := l.forkSparing(slices.DeleteFunc(slices.Clone(gang.members), isPreempted)...)
 	plan := trial.Plan([]scheduler.PodRef{gang.unfit}, l.planOptions(time.Now()))
 	if !slices.ContainsFunc(plan.Evict, func(e scheduler.Eviction) bool { return e.For == scheduler.PodRef{} }) {
 		return false
@@ -185,13 +200,8 @@ func (l *loop) findDependent(ref scheduler.PodRef) (_ scheduler.PodRef, found bo
 	now := time.Now()
 	l.releaseReservations(now)
 
-	trial := l.state.Fork() // in the State itself, the victim would lose its charge on the budgets
-	pod, _ := trial.Pod(ref)
-	pod.Terminating = false
-	_ = trial.SetPod(pod) // this value comes from the State, and is accepted
-	released := trial.Plan([]scheduler.PodRef{}, l.planOptions(now)).Release
-
-	for _, r := range released {
+	pod, _ := l.state.Pod(ref)
+	for _, r := range l.forkSparing(ref).Plan([]scheduler.PodRef{}, l.planOptions(now)).Release {
 		if nominee, _ := l.state.Pod(r.Pod); r.Node == pod.Node && nominee.Priority > pod.Priority {
 			return r.Pod, true
 		}
