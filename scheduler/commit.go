@@ -46,7 +46,7 @@ func (s *State) Commit(plan Plan) (dropped []Dropped, err error) {
 	}
 
 	// Members are placed one by one, each on its best node. So a gang may fit once another pod has taken that node.
-	if len(plan.Bind) > 0 && len(s.waitingGangs) > 0 {
+	if len(plan.Bind) > 0 && len(s.waitingGangs)+len(s.unfitGangs) > 0 {
 		s.events.ClusterChanged = true
 	}
 

@@ -55,11 +55,12 @@ type Diagnosis struct {
 
 	state          *State // nil for gangs and caller-made values: any change may help
 	class          string
-	gang           string // the key of the pod's gang, if it has one
-	shortage       string // set if only a change of that gang can help; see explainShortGang
-	isForWholeGang bool   // all pending members of that gang have failed together
-	quotaNamespace string // set if that namespace's quota is exhausted
-	dependsOnPods  bool   // feasibility depends on pods on other nodes
+	gang           string     // the key of the pod's gang, if it has one
+	shortage       string     // set if only a change of that gang can help; see explainShortGang
+	isForWholeGang bool       // all pending members of that gang have failed together
+	unfit          *unfitGang // set if that failure holds for further members
+	quotaNamespace string     // set if that namespace's quota is exhausted
+	dependsOnPods  bool       // feasibility depends on pods on other nodes
 	template       engine.Template
 	preemption     Preemption // set if preemption was tried and found no victims
 	preemptsInTurn bool       // with preemption: its spread lets only a few replicas preempt at a time

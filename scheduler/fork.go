@@ -17,6 +17,7 @@ func (s *sharedState) newState(at *version, count uint64) *State {
 
 		changedGangs: map[string]struct{}{},
 		waitingGangs: map[string]struct{}{},
+		unfitGangs:   map[string]*unfitGang{},
 		released:     map[PodRef]struct{}{},
 	}
 	s.liveStates.Add(1)

@@ -6,6 +6,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/clusterparts/clusterparts/internal/manifest"
 	"github.com/clusterparts/clusterparts/scheduler/internal/engine"
@@ -156,10 +157,39 @@ func (s *sharedState) explainShortGang(key string) string {
 	return ""
 }
 
-// isStillShort reports whether a diagnosis from explainShortGang is current.
-func (s *State) isStillShort(d *Diagnosis) bool {
+// unfitGang is the failure of a whole gang. It holds until the State changes, apart from further pending pods that
+// cannot help. Otherwise each member that arrives would cost a pass over the others.
+type unfitGang struct {
+	why    Diagnosis
+	opts   PlanOptions             // without Now
+	at     uint64                  // the State's changeCount less its arrivals
+	copies map[engine.Template]int // counts the pending members
+}
+
+// lookupUnfitGang returns the failure of a gang if that still holds, or nil.
+func (s *State) lookupUnfitGang(key string) *unfitGang {
+	if u := s.unfitGangs[key]; u != nil && u.at == s.changeCount-s.arrivals {
+		return u
+	}
+	return nil
+}
+
+// noteArrival is for a new pending pod. It cannot help its gang if enough like it have failed to make up the minimum.
+func (s *State) noteArrival(p *engine.Pod) {
+	s.arrivals++
+	key := gangKeyOf(p)
+	if u := s.lookupUnfitGang(key); u == nil || u.copies[p.Template] < s.missingMembers(s.gangs[key]) {
+		delete(s.unfitGangs, key)
+	}
+}
+
+// isStillRefused reports whether a diagnosis with a shortage or an unfitGang is current.
+func (s *State) isStillRefused(d *Diagnosis) bool {
 	s.lockForWrite()
 	defer s.mu.Unlock()
+	if d.unfit != nil {
+		return d.unfit == s.lookupUnfitGang(d.gang)
+	}
 	return s.explainShortGang(d.gang) == d.shortage
 }
 
@@ -207,7 +237,7 @@ func (s *sharedState) canPlaceGang(key string, now int64, opts PlanOptions) bool
 
 // planGang places enough of a gang's pending pods to reach its minimum, or none. Members arrive, and their victims
 // leave, one by one. So it plans only the members that were asked for, unless the others could start with them.
-func (s *sharedState) planGang(plan *Plan, key string, asked []*engine.Pod, opts PlanOptions) {
+func (s *State) planGang(plan *Plan, key string, asked []*engine.Pod, opts PlanOptions) {
 	refuse := func(members []*engine.Pod, why Diagnosis) {
 		for _, p := range members {
 			plan.Unplaced[podRefOf(p)] = why
@@ -222,10 +252,17 @@ func (s *sharedState) planGang(plan *Plan, key string, asked []*engine.Pod, opts
 		return
 	}
 
+	opts.Now = time.Time{} // the plan has it
+	if u := s.lookupUnfitGang(key); u != nil && u.opts == opts && len(s.undo) == 0 {
+		refuse(asked, u.why)
+		return
+	}
+
+	delete(s.unfitGangs, key)
 	g, todo, unplaced := s.gangs[key], asked, len(plan.Unplaced)
 	defer func() {
 		if len(plan.Unplaced) > unplaced {
-			s.lockedBy.waitingGangs[key] = struct{}{}
+			s.waitingGangs[key] = struct{}{}
 		}
 	}()
 
@@ -241,6 +278,13 @@ func (s *sharedState) planGang(plan *Plan, key string, asked []*engine.Pod, opts
 		why.isForWholeGang = s.missingMembers(g) > 0
 		s.evictUnfitGang(plan, g, opts)
 		s.planReleaseOf(plan, todo...)
+		if why.isForWholeGang && len(s.undo) == 0 { // otherwise the failure rests on a plan that may be dropped
+			why.unfit = &unfitGang{opts: opts, at: s.changeCount - s.arrivals, copies: map[engine.Template]int{}}
+			why.unfit.why, s.unfitGangs[key] = why, why.unfit
+			for _, p := range todo {
+				why.unfit.copies[p.Template]++
+			}
+		}
 		refuse(todo, why)
 	}
 }

@@ -50,6 +50,7 @@ type groupKey struct {
 	class          string
 	gang           string // a member may be unable to use the room that it is woken for
 	shortage       string
+	unfit          *unfitGang
 	quotaNamespace string
 	dependsOnPods  bool
 	preemption     Preemption
@@ -62,6 +63,7 @@ func (d *Diagnosis) groupKey() groupKey {
 		class:          d.class,
 		gang:           d.gang,
 		shortage:       d.shortage,
+		unfit:          d.unfit,
 		quotaNamespace: d.quotaNamespace,
 		dependsOnPods:  d.dependsOnPods,
 		preemption:     d.preemption,
@@ -375,7 +377,7 @@ func (q *Queue) Event(c Change) {
 	}
 
 	for _, g := range q.unschedulable {
-		if g.diagnosis.shortage != "" && c.state.isStillShort(&g.diagnosis) {
+		if d := &g.diagnosis; (d.shortage != "" || d.unfit != nil) && c.state.isStillRefused(d) {
 			continue
 		}
 

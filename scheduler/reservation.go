@@ -81,6 +81,7 @@ func (s *sharedState) doubtGang(key string) {
 		delete(s.doubts.gangs, key)
 		delete(s.lockedBy.changedGangs, key)
 		delete(s.lockedBy.waitingGangs, key)
+		delete(s.lockedBy.unfitGangs, key)
 		return
 	}
 

@@ -384,3 +384,40 @@ func TestMembersOfAFailedGangAreRetriedTogether(t *testing.T) {
 		t.Errorf("%d members have got %d diagnoses", members, c.diagnoses)
 	}
 }
+
+func TestMemberThatCannotHelpLeavesAFailedGangAlone(t *testing.T) {
+	const members = 100
+	c := newQueuedCluster(t)
+	c.setNode("n0", 8)
+	must(t, c.SetGang(Gang{Namespace: "lab", Name: "g", Min: 2}))
+	c.add("m0", 0, func(p *Pod) { p.Gang = "g" })
+	member, _ := c.Pod(PodRef{"lab", "m0"})
+	arrive := func(name string) {
+		member.Name = name
+		must(t, c.SetPod(member))
+		c.queue.Add(member.Ref(), 0, false)
+		c.run(time.Minute)
+	}
+	for i := 1; i < members; i++ {
+		arrive(fmt.Sprint("m", i))
+	}
+	if c.diagnoses > 2*members {
+		t.Errorf("%d members have got %d diagnoses", members, c.diagnoses)
+	}
+
+	withoutRequests(&member)
+	arrive("small")
+	c.expect(0, map[string]string{"m0": "n0", "small": "n0"})
+}
+
+func TestFailedGangStartsOnceThereIsRoom(t *testing.T) {
+	c := newQueuedCluster(t, "a", "a")
+	must(t, c.SetGang(Gang{Namespace: "lab", Name: "g", Min: 2}))
+	for i := range 4 {
+		c.add(fmt.Sprint("m", i), -1, func(p *Pod) { p.Gang = "g" })
+		c.run(time.Minute)
+	}
+
+	c.stop(0, 1)
+	c.expect(0, map[string]string{"m0": "n0", "m1": "n1"})
+}

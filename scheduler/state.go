@@ -28,6 +28,9 @@ type State struct {
 
 	waitingGangs map[string]struct{}  // a plan has left members pending, and Changed has not woken them since
 	unusable     map[*engine.Pod]bool // the nominated pods that the last call of Changed has found unable to start
+
+	unfitGangs map[string]*unfitGang // by key
+	arrivals   uint64                // counts the changes that have only added a pending pod
 }
 
 // sharedState is the single copy of the data that a State and its forks share. It is held at the version of the State
@@ -293,6 +296,9 @@ func (s *State) SetPod(new Pod) error {
 	if p == nil || !samePodState(p, next) {
 		s.refundSparedVictim(p, next)
 		s.applyMutation(&podMutation{ref: ref, pod: next})
+	}
+	if p == nil && isPending(next) && next.Nominated == "" {
+		s.noteArrival(next)
 	}
 
 	return nil

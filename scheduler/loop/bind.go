@@ -26,7 +26,8 @@ type assumption struct {
 	fitsAt     uint64 // the loop's disturbances when the pod was last known to fit
 	hasChanged bool   // the watch has reported another value; the room may have been given away meanwhile
 
-	providedAt time.Time // when Provide has succeeded, or zero
+	offeredAt  time.Time // the end of the last call of Provide that may have had an effect, or zero
+	isProvided bool      // such a call has succeeded
 	isInDoubt  bool      // a call may have bound the pod, so its room is not free
 	isStored   bool      // a call has bound it
 	isFailing  bool      // the calls have failed for ConfirmWithin, and none is under way
@@ -35,11 +36,12 @@ type assumption struct {
 
 // bindCall is a call of Bind or CommitBindings, which is repeated until the watch shows its outcome.
 type bindCall struct {
-	binds        []Binding
-	tries        int
-	err          error // of the last try
-	endedAt      time.Time
-	firstEndedAt time.Time
+	binds         []Binding
+	tries         int
+	err           error // of the last try
+	awaitsStorage bool  // it has failed, but a release would free volumes that may be provided
+	endedAt       time.Time
+	firstEndedAt  time.Time
 }
 
 // planBatch plans a batch from the queue and commits it to the State. more means that further pods may be ready. The
@@ -228,7 +230,7 @@ func (l *loop) bindPods(ctx context.Context, call *bindCall, binds []Binding) {
 	defer l.mu.Unlock()
 
 	call.tries, call.err, call.endedAt, call.firstEndedAt = call.tries+1, err, now, cmp.Or(call.firstEndedAt, now)
-	awaitsStorage := slices.ContainsFunc(binds, l.awaitsStorage)
+	call.awaitsStorage = err != nil && slices.ContainsFunc(binds, func(b Binding) bool { return b.awaitsStorage(err) })
 	for _, b := range binds {
 		switch a := b.assumption; {
 		case b.isSettled():
@@ -236,7 +238,7 @@ func (l *loop) bindPods(ctx context.Context, call *bindCall, binds []Binding) {
 			a.isInDoubt, a.isStored = true, true
 			l.queue.Done(b.Pod)
 		case errors.Is(err, clusterparts.ErrNotWritten) && !a.isInDoubt:
-			if !awaitsStorage {
+			if !call.awaitsStorage {
 				l.releasePlacement(b.Placement, now)
 			}
 		default:
@@ -267,7 +269,8 @@ func (l *loop) scheduleRepeat(call *bindCall, now time.Time) {
 
 // isLeftToAwaitPods reports whether AwaitPods can tell the outcome of a call that is not worth repeating.
 func (l *loop) isLeftToAwaitPods(call *bindCall) bool {
-	return l.cfg.AwaitPods != nil && (call.err == nil || errors.Is(call.err, clusterparts.ErrNotWritten))
+	isFinal := call.err == nil || errors.Is(call.err, clusterparts.ErrNotWritten) && !call.awaitsStorage
+	return isFinal && l.cfg.AwaitPods != nil
 }
 
 // repeatCalls follows up the calls that are due. The caller holds mu.
@@ -367,16 +370,21 @@ func (l *loop) storeBindings(ctx context.Context, binds []Binding) error {
 }
 
 func (l *loop) provideVolumes(ctx context.Context, a *assumption) error {
-	if len(a.volumes) == 0 || !a.providedAt.IsZero() {
+	if len(a.volumes) == 0 || a.isProvided {
 		return nil
 	}
-	if err := l.cfg.Provide(ctx, a.volumes); err != nil {
-		return err
-	}
+	err := l.cfg.Provide(ctx, a.volumes)
 
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	a.providedAt = time.Now()
+	if !errors.Is(err, clusterparts.ErrNotWritten) {
+		a.offeredAt = time.Now()
+	}
+	if err != nil {
+		return err
+	}
+
+	a.isProvided = true
 	for _, c := range a.volumes {
 		delete(l.unprovided, c.Claim)
 	}
@@ -386,13 +394,16 @@ func (l *loop) provideVolumes(ctx context.Context, a *assumption) error {
 // storageKey names a claim or a volume. One field is set.
 type storageKey struct{ claim, volume string }
 
-// awaitsStorage reports whether a release would make what was provided for a pod look available. The caller holds mu.
-func (l *loop) awaitsStorage(b Binding) bool {
-	isLate := func(c scheduler.VolumeChoice) bool {
-		return l.unseenStorage[storageKey{claim: c.Claim}] || l.unseenStorage[storageKey{volume: c.Volume}]
+// awaitsStorage reports whether a release after err would make what may have been provided for a pod look available. An
+// outdated placement waits only for ConfirmWithin, since a preemptor may need its room. The caller holds mu.
+func (b Binding) awaitsStorage(err error) bool {
+	l, a := b.loop, b.assumption
+	if a.offeredAt.IsZero() || errors.Is(err, ErrOutdated) && time.Since(a.offeredAt) >= l.cfg.ConfirmWithin {
+		return false
 	}
-	a := b.assumption
-	return time.Since(a.providedAt) < l.cfg.ConfirmWithin && slices.ContainsFunc(a.volumes, isLate)
+	return slices.ContainsFunc(a.volumes, func(c scheduler.VolumeChoice) bool {
+		return l.unseenStorage[storageKey{claim: c.Claim}] || l.unseenStorage[storageKey{volume: c.Volume}]
+	})
 }
 
 // releasePlacement frees the room of a pod that was not bound, and retries the pod. The caller holds mu.

@@ -43,8 +43,8 @@ type Config struct {
 	StorageClasses clusterparts.Watch[scheduler.StorageClass]
 
 	// Provide binds claims to the chosen volumes, or provisions them, before Bind is called for the pod. A claim is
-	// passed with each pod that uses it, possibly concurrently, until one call has succeeded. An error requeues the
-	// pod. Required with StorageClasses.
+	// passed with each pod that uses it, possibly concurrently, until one call has succeeded. An error counts as for
+	// Bind: unless it matches [clusterparts.ErrNotWritten], the call is repeated. Required with StorageClasses.
 	Provide func(context.Context, []scheduler.VolumeChoice) error
 
 	// Preempt lets unschedulable pods evict pods of lower priority. Preempt requires Evict or CommitEviction. Default:

@@ -105,26 +105,29 @@ func (l *loop) listEvictions(node string, now time.Time) (all []dueEviction) {
 
 // listTaintEvictions lists what a node's other taints evict before what its drain does, since those come first.
 func (l *loop) listTaintEvictions(name string, now time.Time) (all []dueEviction) {
-	add := func(state *scheduler.State, reason Reason) {
-		for _, due := range state.EvictionsOn(name, now) {
+	add := func(list []scheduler.Due, reason Reason) []dueEviction {
+		for _, due := range list {
 			all = append(all, dueEviction{due, reason})
 		}
+		return all
 	}
 
+	due := l.state.EvictionsOn(name, now)
+	if len(due) == 0 { // most visits are for a victim, and need no copy of the node
+		return nil
+	}
 	node, _ := l.state.Node(name)
 	if !slices.ContainsFunc(node.Taints, isDrain) {
-		add(l.state, Tainted)
-		return all
+		return add(due, Tainted)
 	}
 
 	node.Taints = slices.DeleteFunc(node.Taints, isDrain)
 	if slices.ContainsFunc(node.Taints, func(t scheduler.Taint) bool { return t.Effect == scheduler.NoExecute }) {
 		undrained := l.state.Fork()
 		_ = undrained.SetNode(node) // this value comes from the State, and is accepted
-		add(undrained, Tainted)
+		add(undrained.EvictionsOn(name, now), Tainted)
 	}
-	add(l.state, Drained)
-	return all
+	return add(due, Drained)
 }
 
 func isDrain(t scheduler.Taint) bool {

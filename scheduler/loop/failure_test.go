@@ -2,7 +2,6 @@ package loop
 
 import (
 	"context"
-	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -62,58 +61,75 @@ func TestPreemptorTriesEachNodeInTurn(t *testing.T) {
 	}
 }
 
-func TestProvidedVolumeOutlastsAFailedBind(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		var (
-			volumes watch.Set[scheduler.Volume]
-			claims  watch.Set[scheduler.Claim]
-			classes watch.Set[scheduler.StorageClass]
-			offered []string
-		)
-		classes.Put("local", scheduler.StorageClass{Name: "local", Late: true}, 0)
-		for _, name := range []string{"a", "b"} {
-			volumes.Put(name, scheduler.Volume{Name: name, Class: "local"}, 0)
-			claims.Put("d/"+name, scheduler.Claim{Namespace: "d", Name: name, Class: "local"}, 0)
-		}
-		volumes.Sync(0)
-		claims.Sync(0)
-		classes.Sync(0)
+// The watches show what Provide has done only after a while. Meanwhile, no other claim is offered that volume.
+func TestProvidedVolumeOutlastsAFailedCall(t *testing.T) {
+	for name, test := range map[string]struct {
+		lag        time.Duration
+		provideErr error // of the calls for the claim a, until the watches show it; otherwise Bind is refused
+		awaitPods  func(context.Context) error
+	}{
+		"a short lag":            {lag: 50 * time.Millisecond},
+		"a long lag":             {lag: time.Minute},
+		"a long lag of storage":  {lag: time.Minute, awaitPods: func(context.Context) error { return nil }},
+		"Provide has a time-out": {lag: time.Minute, provideErr: context.DeadlineExceeded},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				var (
+					volumes watch.Set[scheduler.Volume]
+					claims  watch.Set[scheduler.Claim]
+					classes watch.Set[scheduler.StorageClass]
+				)
+				classes.Put("local", scheduler.StorageClass{Name: "local", Late: true}, 0)
+				for _, name := range []string{"a", "b"} {
+					volumes.Put(name, scheduler.Volume{Name: name, Class: "local"}, 0)
+					claims.Put("d/"+name, scheduler.Claim{Namespace: "d", Name: name, Class: "local"}, 0)
+				}
+				volumes.Sync(0)
+				claims.Sync(0)
+				classes.Sync(0)
 
-		c := &gangCluster{}
-		c.putNode("n1", 4)
-		c.bind = func(scheduler.Placement) error {
-			if c.binds == 1 {
-				return errRefused
-			}
-			return nil
-		}
-		c.markSynced()
+				c, shownAt := &gangCluster{}, time.Now().Add(test.lag)
+				c.putNode("n1", 4)
+				c.bind = func(to scheduler.Placement) error {
+					if to.Pod.Name == "a" && time.Now().Before(shownAt) {
+						return errRefused
+					}
+					return nil
+				}
+				c.markSynced()
 
-		cfg := c.config()
-		cfg.Volumes, cfg.Claims, cfg.StorageClasses = volumes.Watch, claims.Watch, classes.Watch
-		cfg.Provide = func(_ context.Context, choices []scheduler.VolumeChoice) error {
-			volume, _ := volumes.Get(choices[0].Volume)
-			claim, _ := claims.Get(choices[0].Claim)
-			volume.Claim, claim.Volume = claim.Key(), volume.Name
-			time.AfterFunc(5*time.Millisecond, func() { claims.Put(claim.Key(), claim, 0) })
-			time.AfterFunc(50*time.Millisecond, func() { volumes.Put(volume.Key(), volume, 0) })
+				cfg := c.config()
+				cfg.Volumes, cfg.Claims, cfg.StorageClasses = volumes.Watch, claims.Watch, classes.Watch
+				cfg.AwaitPods = test.awaitPods
+				cfg.Provide = func(_ context.Context, choices []scheduler.VolumeChoice) error {
+					volume, _ := volumes.Get(choices[0].Volume)
+					claim, _ := claims.Get(choices[0].Claim)
+					if claim.Name != volume.Name {
+						t.Errorf("the claim %s is offered the volume %s", claim.Name, volume.Name)
+					}
 
-			c.mu.Lock()
-			defer c.mu.Unlock()
-			offered = append(offered, volume.Name)
-			return nil
-		}
+					volume.Claim, claim.Volume = claim.Key(), volume.Name
+					time.AfterFunc(time.Until(shownAt)/10, func() { claims.Put(claim.Key(), claim, 0) })
+					time.AfterFunc(time.Until(shownAt), func() { volumes.Put(volume.Key(), volume, 0) })
+					if claim.Name == "a" && time.Now().Before(shownAt) {
+						return test.provideErr
+					}
+					return nil
+				}
 
-		runLoop(t, cfg, func() {
-			for _, name := range []string{"a", "b"} {
-				c.put(scheduler.Pod{Name: name, Claims: []string{name}}, 1)
-				advanceTime(10 * time.Millisecond)
-			}
-			advanceTime(time.Second)
+				runLoop(t, cfg, func() {
+					for _, name := range []string{"a", "b"} {
+						c.put(scheduler.Pod{Name: name, Claims: []string{name}}, 1)
+						advanceTime(test.lag / 2)
+					}
+					advanceTime(time.Minute)
+				})
+
+				if c.nodeOf("a") == "" || c.nodeOf("b") == "" {
+					t.Errorf("the pods are on %q and %q", c.nodeOf("a"), c.nodeOf("b"))
+				}
+			})
 		})
-
-		if !slices.Equal(offered, []string{"a", "b"}) || c.nodeOf("a") == "" || c.nodeOf("b") == "" {
-			t.Errorf("offered %q, and the pods are on %q and %q", offered, c.nodeOf("a"), c.nodeOf("b"))
-		}
-	})
+	}
 }

@@ -213,7 +213,7 @@ func (s *simulation) serveCalls() {
 		switch {
 		case c.order == awaitOrder:
 			s.catchUp()
-		case s.isUnsure && c.volumes == nil && s.rng.Intn(3) == 0:
+		case s.isUnsure && s.rng.Intn(3) == 0:
 			err = s.loseCall(c)
 		case s.isFlaky && c.eviction.Node == "" && s.rng.Intn(4) == 0:
 			s.notef("the call for %s fails", c.order[1:])
@@ -240,7 +240,9 @@ func (s *simulation) loseCall(c *loopCall) error {
 	isApplied := s.rng.Intn(2) == 0
 	s.notef("the call for %s times out; it is applied: %v", c.order[1:], isApplied)
 	switch {
-	case c.bindings == nil && (!isApplied || s.evict(c.eviction) != nil):
+	case c.volumes != nil && isApplied:
+		s.provide(c.volumes)
+	case c.eviction.Node != "" && (!isApplied || s.evict(c.eviction) != nil):
 		s.hasLostEviction = true
 	case c.bindings != nil && isApplied:
 		_ = s.bind(c.bindings)

@@ -14,7 +14,14 @@ type boundConstraint struct {
 	Template  // of any of those pods
 	index     int
 	selfMatch bool
-	byDomain  map[int32]int64 // how many they are
+	holders   []domainPods   // those pods; few domains are usual, for which a map is slow
+	state     *topologyState // nil until it is needed
+}
+
+// domainPods is a number of pods in a domain.
+type domainPods struct {
+	domain int32
+	pods   int64
 }
 
 // Account adds the constraints of a pod on a known node (delta 1), or removes them (delta -1).
@@ -30,10 +37,16 @@ func (all BoundConstraints) Account(p *Pod, n *Node, delta int64) {
 			return b.Spec == p.Spec && b.index == i && b.selfMatch == selfMatch
 		})
 		if at < 0 {
-			at, list = len(list), append(list, &boundConstraint{p.Template, i, selfMatch, map[int32]int64{}})
+			at, list = len(list), append(list, &boundConstraint{Template: p.Template, index: i, selfMatch: selfMatch})
 			all[c.counter] = list
 		}
-		list[at].byDomain[n.domains[c.topology]] += delta
+
+		b, d := list[at], n.domains[c.topology]
+		j, found := slices.BinarySearchFunc(b.holders, d, func(h domainPods, d int32) int { return int(h.domain - d) })
+		if !found {
+			b.holders = slices.Insert(b.holders, j, domainPods{domain: d})
+		}
+		b.holders[j].pods += delta
 	}
 }
 
@@ -49,9 +62,12 @@ func (e *Engine) PenaltyAround(all BoundConstraints, p *Pod, n *Node) int64 {
 	sum := int64(n.Static.StaticPenalty(p.Spec))
 	for _, counter := range counters {
 		for _, b := range all[counter] {
-			r := &e.topologyStateFor(b.Template).counts[b.index]
-			for d, pods := range b.byDomain {
-				sum += pods * r.penaltyOfBoundPod(d)
+			if b.state == nil {
+				b.state = e.topologyStateFor(b.Template)
+			}
+			e.updateTopologyState(b.state)
+			for _, h := range b.holders {
+				sum += h.pods * b.state.counts[b.index].penaltyOfBoundPod(h.domain)
 			}
 		}
 	}

@@ -353,23 +353,29 @@ func (e *Engine) topologyStateFor(tmpl Template) *topologyState {
 	e.refreshDerivedState()
 	key := e.topologyStateKey(tmpl)
 	c := e.topologyStates[string(key)]
-	switch {
-	case c == nil:
+	if c == nil {
 		if len(e.topologyStates) >= e.maxSmallCaches() {
 			clear(e.topologyStates)
 		}
 		c = &topologyState{Template: tmpl}
 		e.topologyStates[string(key)] = c
 		e.buildDomainCounts(c)
-	case c.cursor < e.logStart || e.logEnd()-c.cursor > c.recountCost() || c.layoutGeneration != e.layoutGeneration:
-		e.recountAllNodes(c)
-	default:
-		e.updateDomainCounts(c)
-		c.cursor = e.logEnd()
+	} else {
+		e.updateTopologyState(c)
 	}
 
 	e.TrimChangeLog()
 	return c
+}
+
+// updateTopologyState brings a topologyState up to date, in the cheaper of two ways.
+func (e *Engine) updateTopologyState(c *topologyState) {
+	if c.cursor < e.logStart || e.logEnd()-c.cursor > c.recountCost() || c.layoutGeneration != e.layoutGeneration {
+		e.recountAllNodes(c)
+		return
+	}
+	e.updateDomainCounts(c)
+	c.cursor = e.logEnd()
 }
 
 // maxSmallCaches limits the caches whose entries do not grow with the nodes. It leaves room for every spec, since the
