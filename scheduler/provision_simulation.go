@@ -248,7 +248,7 @@ func (u *scaleUp) assumeRun(trial *State, run *replicaRun, node *engine.Node, c 
 			return i
 		}
 
-		if len(c.binds) == 0 && (p.Spec.HasPreferences || p.Spec.HasSoftSpread) {
+		if len(c.binds) == 0 && p.Spec.HasPreferences {
 			c.penalty, _ = trial.eng.NodePenalty(p.Template, node)
 		}
 

@@ -308,7 +308,7 @@ func (l *loop) storeObservedPod(p scheduler.Pod, retry, ours bool) error {
 	}
 
 	switch {
-	case p.Node == "" && !p.Finished && !p.Terminating:
+	case waitsForNode(&p):
 		l.queue.Add(p.Ref(), p.Priority, retry)
 	case ours:
 		l.queue.Done(p.Ref())
@@ -316,7 +316,7 @@ func (l *loop) storeObservedPod(p scheduler.Pod, retry, ours bool) error {
 		l.queue.Delete(p.Ref()) // not placed by this loop, so its wakeup passes to another pod
 	}
 
-	if p.Node != "" || p.Finished || p.Terminating {
+	if !waitsForNode(&p) {
 		delete(l.unreported, p.Ref())
 	}
 

@@ -10,12 +10,7 @@ type Allocation struct {
 
 // AddPod adds a bound pod to its node, which need not be known.
 func (e *Engine) AddPod(p *Pod) {
-	n := e.nodes[p.Node]
-	if n == nil {
-		n = &Node{Name: p.Node, slot: -1}
-		e.nodes[p.Node] = n
-	}
-
+	n := e.nodeOrPlaceholder(p.Node)
 	if !n.Known {
 		e.LostPods[p] = struct{}{}
 	}
@@ -47,6 +42,16 @@ func (e *Engine) RemovePod(p *Pod) {
 	e.AccountPod(n, Allocation{p.Template, p.Device}, p.Terminating, -1)
 	e.Events.ImprovedNodes[n.Name] = struct{}{}
 	e.dropUnusedNode(n)
+}
+
+// nodeOrPlaceholder returns the node of a name, and adds a placeholder if there is none.
+func (e *Engine) nodeOrPlaceholder(name string) *Node {
+	n := e.nodes[name]
+	if n == nil {
+		n = &Node{Name: name, slot: -1}
+		e.nodes[name] = n
+	}
+	return n
 }
 
 // dropUnusedNode deletes a placeholder that no pod refers to.

@@ -62,7 +62,7 @@ func (e *Engine) classFor(tmpl Template) *equivalenceClass {
 	switch {
 	case c == nil:
 		if len(e.classes) >= maxClasses {
-			e.evictOldestClass()
+			evictOldest(e.classes, func(c *equivalenceClass) uint64 { return c.lastUsed })
 		}
 		c = &equivalenceClass{topologyState: topologyState{Template: tmpl}, key: key}
 		e.classes[key] = c
@@ -81,14 +81,15 @@ func (e *Engine) classFor(tmpl Template) *equivalenceClass {
 	return c
 }
 
-func (e *Engine) evictOldestClass() {
+// evictOldest removes the entry of a cache that was used least recently.
+func evictOldest[T any](cache map[string]T, lastUsed func(T) uint64) {
 	oldest, at := "", uint64(math.MaxUint64)
-	for id, c := range e.classes {
-		if c.lastUsed < at {
-			oldest, at = id, c.lastUsed
+	for key, entry := range cache {
+		if lastUsed(entry) < at {
+			oldest, at = key, lastUsed(entry)
 		}
 	}
-	delete(e.classes, oldest)
+	delete(cache, oldest)
 }
 
 // classKey identifies the equivalence class of a template.
@@ -267,21 +268,25 @@ func (e *Engine) updateClass(c *equivalenceClass) {
 		}
 
 		c.score[i] = v
-		x, leaf := c.leafOf(i)
-		j := x.size + leaf
-
-		x.tree[j] = int32(i)
-		if v == infeasible {
-			x.tree[j] = -1
-		}
-
-		for j >>= 1; j > 0; j >>= 1 {
-			x.tree[j] = e.betterSlot(c, x.tree[2*j], x.tree[2*j+1])
-		}
+		e.setLeaf(c, i, v != infeasible)
 	}
 
 	if c.needsRescore {
 		e.scoreAllNodes(c)
+	}
+}
+
+// setLeaf lets slot i compete in its tree, or takes it out.
+func (e *Engine) setLeaf(c *equivalenceClass, i int, competes bool) {
+	x, leaf := c.leafOf(i)
+	j := x.size + leaf
+	x.tree[j] = -1
+	if competes {
+		x.tree[j] = int32(i)
+	}
+
+	for j >>= 1; j > 0; j >>= 1 {
+		x.tree[j] = e.betterSlot(c, x.tree[2*j], x.tree[2*j+1])
 	}
 }
 
@@ -310,16 +315,9 @@ func (e *Engine) bestNodeOfClass(c *equivalenceClass) (*Node, int32) {
 			continue
 		}
 
-		v := c.score[at]
-		if c.positions != nil {
-			cost, ok := c.checkCell(x)
-			if !ok {
-				continue
-			}
-			v += scoreOfPenalty(cost)
-		}
-
-		if best < 0 || v < least || v == least && e.nameRank[at] < e.nameRank[best] {
+		cost, ok := c.checkCell(x)
+		v := c.score[at] + scoreOfPenalty(cost)
+		if ok && (best < 0 || v < least || v == least && e.nameRank[at] < e.nameRank[best]) {
 			best, least = at, v
 		}
 	}

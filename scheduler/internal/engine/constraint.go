@@ -108,8 +108,7 @@ func (e *Engine) AddPreferredAffinity(sp *Spec, m PodMatcher, topology string, w
 func (e *Engine) addConstraint(sp *Spec, b podConstraint, key string) {
 	b.topology, b.topologyKey = e.topologyID(key), key
 	sp.constraints = append(sp.constraints, b)
-	sp.HasPreferences = sp.HasPreferences || b.kind == preferredAffinity
-	sp.HasSoftSpread = sp.HasSoftSpread || b.kind == softSpread
+	sp.HasPreferences = sp.HasPreferences || b.kind == preferredAffinity || b.kind == softSpread
 	sp.CountsOnOthers = sp.CountsOnOthers || b.countsOnOthers()
 }
 

@@ -12,10 +12,13 @@ func (e *Engine) FilterNode(tmpl Template, n *Node) Refusal {
 }
 
 func (e *Engine) filterWithoutFallback(tmpl Template, n *Node) Refusal {
-	if r := e.runFilters(tmpl.Spec, nil, n); r != (Refusal{}) || !e.mayBeRejectedForOtherPods(tmpl) {
+	if r := e.runFilters(tmpl.Spec, n); r != (Refusal{}) || !e.mayBeRejectedForOtherPods(tmpl) {
 		return r
 	}
-	return e.filterConstraints(e.topologyStateFor(tmpl), n)
+	if r := e.violatedConstraint(e.topologyStateFor(tmpl), n); r != nil {
+		return r.toRefusal(n)
+	}
+	return Refusal{}
 }
 
 func (e *Engine) mayBeRejectedForOtherPods(tmpl Template) bool {
@@ -24,9 +27,9 @@ func (e *Engine) mayBeRejectedForOtherPods(tmpl Template) bool {
 		e.antiAffinityTerms > 0 && len(e.matchingAntiAffinity(tmpl.Labels)) > 0
 }
 
-// runFilters returns the first filter failure on a node, or the zero value if the pod fits. If c is nil, inter-pod
-// constraints are skipped.
-func (e *Engine) runFilters(sp *Spec, c *topologyState, n *Node) Refusal {
+// runFilters returns the first filter failure on a node, or the zero value if the pod fits. It skips inter-pod
+// constraints.
+func (e *Engine) runFilters(sp *Spec, n *Node) Refusal {
 	if n.cordoned {
 		return Refusal{FilterCordon, ""}
 	}
@@ -56,21 +59,8 @@ func (e *Engine) runFilters(sp *Spec, c *topologyState, n *Node) Refusal {
 	}
 
 	if len(sp.Volumes) > 0 {
-		if r := e.filterVolumes(sp, n); r != (Refusal{}) {
-			return r
-		}
+		return e.filterVolumes(sp, n)
 	}
-	if c == nil {
-		return Refusal{}
-	}
-	return e.filterConstraints(c, n)
-}
-
-func (e *Engine) filterConstraints(c *topologyState, n *Node) Refusal {
-	if r := e.violatedConstraint(c, n); r != nil {
-		return r.toRefusal(n)
-	}
-
 	return Refusal{}
 }
 
@@ -87,7 +77,7 @@ func (e *Engine) fitsResourcesAndVolumes(sp *Spec, i int) bool {
 // FitsWithoutClass reports whether a pod fits on a node, without building its equivalence class.
 func (e *Engine) FitsWithoutClass(tmpl Template, n *Node) (device int32, ok bool) {
 	e.refreshDerivedState()
-	if e.runFilters(tmpl.Spec, nil, n) != (Refusal{}) || e.violatedConstraint(e.topologyStateFor(tmpl), n) != nil {
+	if e.filterWithoutFallback(tmpl, n) != (Refusal{}) {
 		return 0, false
 	}
 	return n.DeviceFor(tmpl.Spec), true

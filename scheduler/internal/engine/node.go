@@ -66,12 +66,7 @@ func growAmounts(l []int64, d int) []int64 {
 func (e *Engine) SetNode(
 	name string, static StaticFilter, labels clusterparts.Labels, allocatable map[string]int64, softTainted bool,
 ) {
-	n := e.nodes[name]
-	if n == nil {
-		n = &Node{Name: name, slot: -1}
-		e.nodes[name] = n
-	}
-
+	n := e.nodeOrPlaceholder(name)
 	resized := !n.Known || !maps.Equal(n.declared, allocatable)
 	e.softTaintedNodes += int(BoolToInt(softTainted) - BoolToInt(n.softTainted))
 

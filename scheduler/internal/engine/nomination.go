@@ -9,12 +9,7 @@ import (
 // AccountNomination reserves resources for a pod on its nominated node, and in its quotas. The pod counters do not
 // count it yet; for its effect on other nodes see reservation.go.
 func (e *Engine) AccountNomination(p *Pod, delta int32) {
-	n := e.nodes[p.Nominated]
-	if n == nil {
-		n = &Node{Name: p.Nominated, slot: -1}
-		e.nodes[n.Name] = n
-	}
-
+	n := e.nodeOrPlaceholder(p.Nominated)
 	if delta > 0 {
 		if p.Spec.Share.Milli > 0 && p.Device == 0 {
 			p.Device = n.defaultDevice(p.Spec.Share)
@@ -22,10 +17,7 @@ func (e *Engine) AccountNomination(p *Pod, delta int32) {
 		n.nominated = append(n.nominated, p)
 		e.NominatedPods[p] = struct{}{}
 		e.noteNomination(p)
-		if e.nomineesByPriority[p.Spec.Priority] == nil {
-			e.nomineesByPriority[p.Spec.Priority] = map[*Pod]struct{}{}
-		}
-		e.nomineesByPriority[p.Spec.Priority][p] = struct{}{}
+		e.nomineesByPriority[p.Spec.Priority] = WithMember(e.nomineesByPriority[p.Spec.Priority], p, true)
 	} else {
 		i := slices.Index(n.nominated, p)
 		n.nominated = slices.Delete(n.nominated, i, i+1)

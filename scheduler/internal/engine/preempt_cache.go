@@ -2,7 +2,6 @@ package engine
 
 import (
 	"iter"
-	"math"
 	"math/bits"
 	"slices"
 )
@@ -86,7 +85,7 @@ func (e *Engine) preemptionCacheFor(q preemptionQuery) *preemptionCache {
 	cache := e.preemptionCaches[key]
 	if cache == nil {
 		if len(e.preemptionCaches) >= maxPreemptionCaches {
-			e.evictOldestPreemptionCache()
+			evictOldest(e.preemptionCaches, func(c *preemptionCache) uint64 { return c.lastUsed })
 		}
 		cache = &preemptionCache{}
 		e.preemptionCaches[key] = cache
@@ -112,16 +111,6 @@ func (e *Engine) preemptionCacheFor(q preemptionQuery) *preemptionCache {
 	}
 
 	return cache
-}
-
-func (e *Engine) evictOldestPreemptionCache() {
-	oldest, at := "", uint64(math.MaxUint64)
-	for key, cache := range e.preemptionCaches {
-		if cache.lastUsed < at {
-			oldest, at = key, cache.lastUsed
-		}
-	}
-	delete(e.preemptionCaches, oldest)
 }
 
 func (cache *preemptionCache) rebuild(e *Engine) {

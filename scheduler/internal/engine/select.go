@@ -39,8 +39,7 @@ func (e *Engine) selectWithoutFallback(tmpl Template) (*Node, int32) {
 
 	// The index has only the order of best fit. Without constraints, many workloads share a class.
 	objective := cmp.Or(tmpl.Spec.Objective, e.opts.Objective)
-	isIndexed := objective == BestFit && e.softTaintedNodes == 0 &&
-		!tmpl.Spec.HasPreferences && !tmpl.Spec.HasSoftSpread
+	isIndexed := objective == BestFit && e.softTaintedNodes == 0 && !tmpl.Spec.HasPreferences
 	if !isIndexed && (len(tmpl.Spec.constraints) == 0 || e.packing != nil || objective == CustomScore) {
 		return e.selectFromClass(tmpl)
 	}
@@ -103,20 +102,8 @@ func (e *Engine) SelectNodeAmong(tmpl Template, nodes []*Node) (*Node, int32) {
 	c := e.classFor(tmpl)
 	best, least := int32(-1), infeasible
 	for _, n := range nodes {
-		v := c.score[n.slot]
-		if v == infeasible || len(n.nominated) > 0 && e.violatedConstraint(&c.topologyState, n) != nil {
-			continue
-		}
-
-		if c.positions != nil {
-			cost, ok := c.checkCell(&c.cells[c.positions[n.slot].cell])
-			if !ok {
-				continue
-			}
-			v += scoreOfPenalty(cost)
-		}
-
-		if best < 0 || v < least || v == least && e.nameRank[n.slot] < e.nameRank[best] {
+		v, ok := e.totalScore(c, n)
+		if ok && (best < 0 || v < least || v == least && e.nameRank[n.slot] < e.nameRank[best]) {
 			best, least = int32(n.slot), v
 		}
 	}
@@ -125,6 +112,18 @@ func (e *Engine) SelectNodeAmong(tmpl Template, nodes []*Node) (*Node, int32) {
 		return e.SelectNodeAmong(tmpl.fallback(), nodes)
 	}
 	return e.nodeAndDevice(best, tmpl.Spec)
+}
+
+// totalScore returns the score of a known node together with that of its cell, and whether the node is feasible.
+func (e *Engine) totalScore(c *equivalenceClass, n *Node) (score int64, ok bool) {
+	score = c.score[n.slot]
+	if score == infeasible || len(n.nominated) > 0 && e.violatedConstraint(&c.topologyState, n) != nil {
+		return 0, false
+	}
+
+	x, _ := c.leafOf(n.slot)
+	cost, ok := c.checkCell(x)
+	return score + scoreOfPenalty(cost), ok
 }
 
 // NodePenalty returns a known node's penalty for unmet preferences; lower is better. ok is false if the node is
@@ -164,20 +163,9 @@ type RankedNode struct {
 func (e *Engine) RankNodes(tmpl Template, limit int) (all []RankedNode) {
 	c := e.classFor(tmpl)
 	for _, n := range e.byName {
-		v := c.score[n.slot]
-		if v == infeasible || len(n.nominated) > 0 && e.violatedConstraint(&c.topologyState, n) != nil {
-			continue
+		if v, ok := e.totalScore(c, n); ok {
+			all = append(all, RankedNode{n, v / penaltyUnit, float64(v%penaltyUnit) / (1 << 30), v})
 		}
-
-		if c.positions != nil {
-			cost, ok := c.checkCell(&c.cells[c.positions[n.slot].cell])
-			if !ok {
-				continue
-			}
-			v += scoreOfPenalty(cost)
-		}
-
-		all = append(all, RankedNode{n, v / penaltyUnit, float64(v%penaltyUnit) / (1 << 30), v})
 	}
 
 	slices.SortStableFunc(all, func(a, b RankedNode) int { return cmp.Compare(a.total, b.total) })

@@ -22,8 +22,7 @@ type Spec struct {
 	Requests       []Request
 	Share          Share
 	Ports          []HostPort
-	HasPreferences bool // it has preferred affinity
-	HasSoftSpread  bool
+	HasPreferences bool   // it has a preferred affinity or a soft spread
 	CountsOnOthers bool   // it has a required spread or affinity
 	OnlyNode       string // if set, no other node passes the static filters
 

@@ -119,7 +119,7 @@ func (t *refusalTally) updateSlot(e *Engine, sp *Spec, i int) {
 		return
 	}
 
-	r := e.runFilters(sp, nil, n)
+	r := e.runFilters(sp, n)
 	if (r.Filter == FilterResources || r.Filter == FilterPorts) && n.isFullOfReservations(sp) {
 		r = Refusal{Filter: FilterReserved}
 	}

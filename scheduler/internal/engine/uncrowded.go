@@ -64,20 +64,13 @@ func (e *Engine) walkTreeOfRequests(sp *Spec, visit func(int32) (more bool)) {
 		Spec: &Spec{FitKey: string(key), Requests: sp.Requests, Objective: sp.Objective, onlyRequests: true},
 	})
 	x := &c.cells[0]
-	setLeaf := func(slot, to int32) {
-		j := x.size + int(slot)
-		for x.tree[j] = to; j > 1; j >>= 1 {
-			x.tree[j>>1] = e.betterSlot(c, x.tree[j&^1], x.tree[j|1])
-		}
-	}
-
 	var passed []int32
 	for i := x.tree[1]; i >= 0 && visit(i); i = x.tree[1] {
 		passed = append(passed, i)
-		setLeaf(i, -1)
+		e.setLeaf(c, int(i), false)
 	}
 
 	for _, i := range passed {
-		setLeaf(i, i)
+		e.setLeaf(c, int(i), true)
 	}
 }
