@@ -1,6 +1,7 @@
 package scheduler
 
 import (
+	"fmt"
 	"maps"
 	"slices"
 
@@ -94,6 +95,14 @@ func (s *sharedState) tryAttempt(plan *Plan, a *gangAttempt) bool {
 		s.assumeOnlyNominated(b)
 	}
 
+	// The Queue would take room outside the domain for a missed change, and keep the member in its backoff for ever.
+	if a.nodes != nil {
+		for _, p := range a.failed {
+			why := fmt.Sprintf("whose domain takes no more (%s)", a.Unplaced[podRefOf(p)])
+			a.Unplaced[podRefOf(p)] = s.gangDiagnosis(gangKeyOf(p), why)
+		}
+	}
+
 	// If the gang needs one member that must wait for victims, all wait.
 	if len(a.Nominate) > 0 || len(a.Bind) < minPods || len(a.waiting) > 0 && !s.canStartAhead(a.Bind) {
 		s.holdBack(a)
@@ -142,21 +151,15 @@ func (s *sharedState) planMember(a *gangAttempt, p *engine.Pod) bool {
 	}
 	delete(a.Unplaced, podRefOf(p))
 	s.planPod(&a.Plan, p, nodes, opts)
-	isWaiting, reason := a.mayWait && p != a.anchor && s.isNominated(p), "that has no more room in its domain"
-	if isWaiting {
-		reason = othersWait
-	}
-
-	// The Queue would leave a pod with feasible nodes in its backoff, where no change wakes it.
-	if why := a.Unplaced[podRefOf(p)]; why.Feasible > 0 {
-		ofGang := s.gangDiagnosis(gangKeyOf(p), reason)
-		ofGang.retryAt = why.retryAt
-		a.Unplaced[podRefOf(p)] = ofGang
-	}
-	if !isWaiting {
+	if !a.mayWait || p == a.anchor || !s.isNominated(p) {
 		return len(a.Bind) > bound
 	}
 
+	if why := a.Unplaced[podRefOf(p)]; why.Feasible > 0 { // the Queue would retry it after each backoff
+		waits := s.gangDiagnosis(gangKeyOf(p), othersWait)
+		waits.retryAt = why.retryAt
+		a.Unplaced[podRefOf(p)] = waits
+	}
 	a.waiting = append(a.waiting, nominationOf(p))
 	s.assumeStarted(p) // the next members must fit beside it
 	return true

@@ -101,6 +101,7 @@ func (e *Engine) reserveQuota(tmpl Template, delta int64) {
 		a.reserved[priority] = new(newQuotaUsage())
 	}
 	a.reserved[priority].account(tmpl.Spec, delta)
+	e.Events.ClusterChanged = e.Events.ClusterChanged || delta < 0
 	if a.reserved[priority].pods == 0 {
 		delete(a.reserved, priority)
 	}
