@@ -75,6 +75,7 @@ func (w *wiring) describeNode(a membership.Attributes) state.NodeAttributes {
 		System: describeSystem(), MetricsPort: w.findMetricsPort(),
 	}
 	out.FurtherAddrs = w.network.FurtherAddrs(out.Addrs)
+	out.FurtherRanges = w.network.FurtherRanges()
 	w.conditions.AddTo(&out)
 	if drivers := w.csiDrivers.Load(); drivers != nil {
 		out.CSIDrivers = *drivers

@@ -147,3 +147,43 @@ func TestWholeNodesAreClosed(t *testing.T) {
 		s.expectCut(boxes[1], c)
 	}
 }
+
+func TestEachOfManyAddressesOfANodeIsClosed(t *testing.T) {
+	s := newSite(t, dualStack)
+	s.openWorld()
+	s.configure = func(c *cluster.Config) { c.PodNetwork.Masquerade = true }
+	s.startWithWorker("n3")
+	s.openEcho("n3")
+
+	// The addresses that can be reached are private ones, which are the last to be listed.
+	for i := range 500 {
+		s.host("n3").Addr("lo", fmt.Sprintf("198.18.%d.%d/32", i/50, i%50*5))
+	}
+	beyond := s.addMachineAddrs("n3", 13)
+
+	s.eventually("n3 reports ranges", func() error {
+		row, err := s.nodes["n1"].Nodes.Get(s.ctx, "n3")
+		for _, addr := range beyond {
+			covers := func(p netip.Prefix) bool { return p.Contains(addr) }
+			if ranges := row.Value.Status.FurtherRanges; err == nil && !slices.ContainsFunc(ranges, covers) {
+				err = fmt.Errorf("%v lack %v", ranges, addr)
+			}
+		}
+		return err
+	})
+
+	_, _, err := s.nodes["n1"].Apply(s.ctx, fmt.Appendf(nil, openPolicy, "box", true))
+	s.must(err)
+
+	plain := s.startPod("plain", "n2", "plain")
+	for _, addr := range beyond {
+		s.dialEcho(plain, addr)
+	}
+
+	for _, box := range []*pod{s.startPod("on-server", "n1", "box"), s.startPod("on-worker", "n2", "box")} {
+		s.expectClosed(box, beyond...)
+		for _, world := range s.machineAddrs(worldHost) {
+			s.dialEcho(box, world)
+		}
+	}
+}

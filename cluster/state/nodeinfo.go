@@ -152,6 +152,9 @@ type NodeAttributes struct {
 	// FurtherAddrs are up to 256 other addresses of its machine, in the mode Namespaces, without loopback and
 	// link-local addresses and those of the pod network. Only policies with netpolicy.AnnotationWholeNodes use them.
 	FurtherAddrs []netip.Addr `json:"furtherAddrs,omitempty"`
+	// FurtherRanges are up to 128 ranges that contain all such addresses for which FurtherAddrs has no room. If those
+	// addresses are too scattered, the ranges also have some that lie between them.
+	FurtherRanges []netip.Prefix `json:"furtherRanges,omitempty"`
 	// Withheld is what the node has of its Resources beyond the amounts that it offers, such as unhealthy devices.
 	// Kubernetes' API adds Withheld to a Node's capacity. The scheduler ignores it.
 	Withheld map[string]int64 `json:"withheld,omitempty"`

@@ -27,6 +27,9 @@ type policyFeeder struct {
 	gatewaysChanged bool                    // since the last revision
 	localhost       localhostPorts
 
+	machines        map[string]machineRanges // by node; only those with ranges
+	machinesChanged bool                     // since the last revision
+
 	// These are the arguments of the next SeePolicies.
 	changedAddrs []netip.Addr
 	changedAll   bool
@@ -46,6 +49,7 @@ func newPolicyFeeder(p *Planes, podCount int) *policyFeeder {
 		podsIn:          map[string]int{},
 		namespaces:      map[string]clusterparts.Namespace{},
 		gateways:        map[string]knownGateway{},
+		machines:        map[string]machineRanges{},
 		localhost:       localhostPorts{pods: map[string]identifiedPod{}, exposures: map[string]localhostExposure{}},
 		resolver:        resolverStandIn(p.Resolvers),
 		policies:        map[string]netpolicy.NetworkPolicy{},
@@ -189,7 +193,7 @@ func (f *policyFeeder) feedClusterPolicy(p netpolicy.ClusterPolicy) error {
 	}
 
 	f.clusterPolicies[p.Key()] = p
-	return f.Policy.SetClusterPolicy(f.resolver.extendClusterPolicy(p))
+	return f.Policy.SetClusterPolicy(f.denyRangesOfNodes(f.resolver.extendClusterPolicy(p)))
 }
 
 func (f *policyFeeder) withdrawClusterPolicy(key string) error {
@@ -203,6 +207,8 @@ func (f *policyFeeder) feedNode(ctx context.Context, i state.NodeInfo) (err erro
 	if f.Enforcer != nil && i.Name == f.Node { // a pod whose row has gone must not run on unguarded
 		err = f.Enforcer.SetPodPrefixes(ctx, slices.Concat(f.PodPrefixes, i.Status.Prefixes))
 	}
+
+	f.noteRanges(i)
 
 	node, further := i.ForNetwork(), f.listFurtherAddrs(i)
 	f.noteChangedAddrs(node.Addrs)
@@ -229,6 +235,7 @@ func (f *policyFeeder) listFurtherAddrs(i state.NodeInfo) []netip.Addr {
 
 func (f *policyFeeder) withdrawNode(name string) error {
 	f.changedAll = true
+	f.noteRanges(state.NodeInfo{Name: name})
 	return errors.Join(f.Policy.DeleteNode(name), f.feedGateway(state.NodeInfo{Name: name}))
 }
 
@@ -237,7 +244,7 @@ func (f *policyFeeder) syncPolicies(rev uint64) error {
 
 	f.changedAll = f.changedAll || f.gatewaysChanged
 	f.reportLocalhostPorts()
-	err := errors.Join(f.extendBlocksToGateways(), f.Policy.Sync(rev))
+	err := errors.Join(f.extendBlocksToGateways(), f.extendDenialsToRanges(), f.Policy.Sync(rev))
 	f.SeeGateway(f.gateways[f.Node].pod.Addrs)
 	if f.SeePolicies != nil {
 		f.SeePolicies(f.changedAddrs, f.changedAll)

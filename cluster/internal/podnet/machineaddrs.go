@@ -25,6 +25,7 @@ type addrsReport struct {
 
 	mu      sync.Mutex
 	addrs   []netip.Addr
+	ranges  []netip.Prefix // for the addresses beyond those
 	row     state.NodeStatus
 	asked   []netip.Addr // addrs at the last askForWrite
 	askedAt time.Time
@@ -42,23 +43,32 @@ func (r *addrsReport) seeKernel(all []netip.Addr) {
 
 	slices.SortFunc(addrs, comparePublicFirst)
 	addrs = slices.Compact(addrs)
-	isCut := len(addrs) > schema.MaxFurtherAddrs
-	addrs = addrs[:min(len(addrs), schema.MaxFurtherAddrs)]
+	listed := min(len(addrs), schema.MaxFurtherAddrs)
+	ranges, isExact := coverAddrs(addrs[listed:])
 
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
-	if isCut && !slices.Equal(addrs, r.addrs) {
-		r.log.Warn("the machine has too many addresses; "+
-			"policies that deny whole nodes close only the first ones to the pods of other nodes",
-			"limit", len(addrs), "last", addrs[len(addrs)-1])
+	if !slices.Equal(ranges, r.ranges) {
+		r.askedAt = time.Time{}
+		if !isExact {
+			r.log.Warn("the machine has so many scattered addresses that policies which deny whole nodes "+
+				"also close some addresses between them", "addresses", len(addrs))
+		}
 	}
 
-	r.addrs = addrs
+	r.addrs, r.ranges = addrs[:listed], ranges
 	r.compareWithRow()
 }
 
-// comparePublicFirst puts those addresses last that policies usually deny by their ranges anyway.
+func coverAddrs(addrs []netip.Addr) (ranges []netip.Prefix, isExact bool) {
+	for _, addr := range addrs {
+		ranges = append(ranges, netip.PrefixFrom(addr, addr.BitLen()))
+	}
+	return schema.Cover(ranges, schema.MaxFurtherRanges)
+}
+
+// comparePublicFirst leaves those addresses to the ranges that policies usually deny with their neighbours anyway.
 func comparePublicFirst(a, b netip.Addr) int {
 	rank := func(addr netip.Addr) int {
 		if addr.IsPrivate() {
@@ -83,7 +93,7 @@ func (r *addrsReport) compareWithRow() {
 		return
 	}
 
-	if slices.Equal(r.listBeyond(r.row.Addrs), r.row.FurtherAddrs) {
+	if slices.Equal(r.listBeyond(r.row.Addrs), r.row.FurtherAddrs) && slices.Equal(r.ranges, r.row.FurtherRanges) {
 		r.askedAt = time.Time{}
 		return
 	}
@@ -123,4 +133,12 @@ func (n *Network) FurtherAddrs(known []netip.Addr) []netip.Addr {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.listBeyond(known)
+}
+
+// FurtherRanges returns state.NodeAttributes.FurtherRanges.
+func (n *Network) FurtherRanges() []netip.Prefix {
+	r := n.cfg.report
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return slices.Clone(r.ranges)
 }

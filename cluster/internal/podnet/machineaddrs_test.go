@@ -86,4 +86,7 @@ func TestWhichAddrsAreReported(t *testing.T) {
 	if got := r.listBeyond(nil); len(got) != schema.MaxFurtherAddrs || got[1].IsPrivate() {
 		t.Errorf("of too many addresses, the node reports %d, beginning with %v", len(got), got[:2])
 	}
+	if got, want := fmt.Sprint(r.ranges), "[10.1.0.253/32 10.1.0.254/31]"; got != want {
+		t.Errorf("for the rest, the node reports %s, want %s", got, want)
+	}
 }

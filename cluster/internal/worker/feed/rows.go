@@ -109,7 +109,7 @@ func cutDownNode(i *state.NodeInfo, withFurtherAddrs bool) []byte {
 	s := &i.Status
 	attributes := state.NodeAttributes{Addrs: s.Addrs, Labels: s.Labels, Tunnel: s.Tunnel}
 	if withFurtherAddrs {
-		attributes.FurtherAddrs = s.FurtherAddrs
+		attributes.FurtherAddrs, attributes.FurtherRanges = s.FurtherAddrs, s.FurtherRanges
 	}
 	if cpu := s.Resources["cpu"]; cpu > 0 {
 		attributes.Resources = map[string]int64{"cpu": cpu}

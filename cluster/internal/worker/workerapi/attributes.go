@@ -29,7 +29,13 @@ func CheckAttributes(a state.NodeAttributes) error {
 		errs.Addf("FurtherAddrs", "must be at most %d unicast addresses of a machine", schema.MaxFurtherAddrs)
 	}
 
-	a.FurtherAddrs = nil // an address that the machine gains must not make the worker's attributes too large
+	isUnfitRange := func(p netip.Prefix) bool { return !schema.IsFurtherRange(p) }
+	if len(a.FurtherRanges) > schema.MaxFurtherRanges || slices.ContainsFunc(a.FurtherRanges, isUnfitRange) {
+		errs.Addf("FurtherRanges", "must be at most %d networks", schema.MaxFurtherRanges)
+	}
+
+	// An address that the machine gains must not make the worker's attributes too large.
+	a.FurtherAddrs, a.FurtherRanges = nil, nil
 	if data, _ := json.Marshal(a); len(data) > maxAttributeBytes || len(a.Tunnel) > maxTunnelBytes {
 		errs.Addf("Labels",
 			"and the node's other attributes have %d bytes; they must have at most %d, and its tunnel %d",
