@@ -56,6 +56,7 @@ func TestSandboxKeepsItsFileThroughEachEvent(t *testing.T) {
 		{"the machine reboots", s.reboot},
 		{"a save fails", s.failToSave},
 		{"the operator puts it to sleep", s.sleepByCommand},
+		{"its pool gets a corrected image", s.correctImage},
 		{"the sandbox expires", s.expire},
 	} {
 		t.Log(time.Now().Format(time.TimeOnly), event.name)
@@ -171,6 +172,21 @@ func (s *trial) sleepByCommand() {
 	s.awaitVisit()
 }
 
+func (s *trial) correctImage() {
+	s.expect("POST /sleep", "", `"state":"asleep"`)
+	s.offerImage("second")
+
+	const other = "http://127.0.0.1:8000/v1/sandboxes/other"
+	s.retry(func() (string, error) { return s.fetch("PUT", other, "", `{"pool": "shell"}`) }, `"state":"running"`)
+	if got, err := s.fetch("GET", other+"/files/version", "", ""); got != "second" {
+		s.Errorf("a new sandbox has the image %q, %v", got, err)
+	}
+	must(s.fetch("DELETE", other, "", ""))
+
+	s.await("POST /start", "", `"state":"running"`)
+	s.expect("GET /files/version", "", "first")
+}
+
 func (s *trial) expire() {
 	s.expect("PUT /expiry", `{"ttl": 1}`, "")
 	s.await("GET", "", `"state":"asleep"`)
@@ -208,20 +224,26 @@ func openTrial(t *testing.T) *trial {
 		s.startNode()
 	}
 
-	files := imagefile.Layer{}
+	s.operate(s.server, "sandbox drain server")
+	s.offerImage("first")
+
+	s.key = s.operate(s.server, "sandbox key create alice")
+	s.retry(func() (string, error) { return s.fetch("GET", "http://127.0.0.1:8000/v1/pools", "", "") }, `"ready":1`)
+	return s
+}
+
+// offerImage pushes an image under the same tag each time, and sets the pool.
+func (s *trial) offerImage(version string) {
+	files := imagefile.Layer{"version": {Mode: 0o644, Data: []byte(version)}}
 	s.check(files.AddProgram("bin/busybox", "busybox"))
 	for _, tool := range []string{"sh", "dd", "httpd", "pidof", "seq", "sleep"} {
 		files["bin/"+tool] = imagefile.File{Link: "busybox"}
 	}
 
 	image := must(imagefile.Image{Env: []string{"PATH=/bin"}, Layers: []imagefile.Layer{files}}.Archive())
-	must(s.server.Run(t.Context(), image, `sandbox image push - shell:1; sandbox drain server
+	must(s.server.Run(t.Context(), image, `sandbox image push - shell:1
 		sandbox pool set shell registry.cluster.local/shell:1 -buffer 1 -memory 64 -disk 16 \
 			-start "exec /bin/httpd -f -p 127.0.0.1:8080"`))
-
-	s.key = s.operate(s.server, "sandbox key create alice")
-	s.retry(func() (string, error) { return s.fetch("GET", "http://127.0.0.1:8000/v1/pools", "", "") }, `"ready":1`)
-	return s
 }
 
 func (s *trial) logIfFailed() {

@@ -5,6 +5,7 @@ import (
 	"flag"
 	"fmt"
 	"io"
+	"strings"
 
 	"github.com/clusterparts/clusterparts/cluster/orchestrator"
 	"github.com/clusterparts/clusterparts/examples/sandbox/api"
@@ -28,13 +29,29 @@ var poolSet = orchestrator.Command{
 	},
 	Serve: func(ctx context.Context, call *orchestrator.Call, node *orchestrator.Node) error {
 		pool := *call.Flags.(*api.Pool)
-		if err := serviceOf(node).SetPool(ctx, call.Args[0], call.Args[1], pool); err != nil {
+		image, err := pinImage(ctx, node, call.Args[1])
+		if err != nil {
 			return err
 		}
 
-		_, err := io.WriteString(call.Stdout, adviseOnDisk(pool.Disk))
+		if err := serviceOf(node).SetPool(ctx, call.Args[0], image, pool); err != nil {
+			return err
+		}
+
+		_, err = io.WriteString(call.Stdout, adviseOnDisk(pool.Disk))
 		return err
 	},
+}
+
+// pinImage adds the present digest to an image's name. Under a tag alone, each node would keep what it has once pulled.
+func pinImage(ctx context.Context, node *orchestrator.Node, name string) (string, error) {
+	digest, err := node.Images.Resolve(ctx, name)
+	if err != nil {
+		return "", fmt.Errorf("%w; push the image first, or name it with its digest", err)
+	}
+
+	withoutDigest, _, _ := strings.Cut(name, "@")
+	return withoutDigest + "@" + digest, nil
 }
 
 // adviseOnDisk returns a warning for a disk, in MiB, that is too large for a save with the default settings, or "".

@@ -97,6 +97,33 @@ func TestPolicies(t *testing.T) {
 	})
 }
 
+func TestResolveFollowsATagAndPullsNothing(t *testing.T) {
+	inWorld(t, "16m", func(w *world) {
+		s := w.open(image.Config{})
+		expect := func(name string, want oci.Descriptor) {
+			w.Helper()
+			if got, err := s.Resolve(w.Context(), name); got != want.Digest.String() {
+				w.Errorf("%s is %q, %v; want %s", name, got, err, want.Digest)
+			}
+		}
+
+		first := w.origin.push("app:1", saying("first"))
+		w.pull(s, "origin.test/app:1", plainly)
+		second := w.origin.push("app:1", saying("second"))
+		w.origin.takeRequests()
+
+		expect("origin.test/app:1", second)
+		expect("origin.test/app:1@"+first.Digest.String(), first)
+		w.wantRequests(w.origin, "GET /v2/app/manifests/1")
+
+		wantSaying(w, w.pull(s, "origin.test/app:1@"+second.Digest.String(), plainly), "second")
+		wantSaying(w, w.pull(s, "origin.test/app:1", plainly), "first")
+
+		_, err := s.Resolve(w.Context(), "origin.test/app:2")
+		wantError(w, err, image.ErrNotFound, "origin.test/app:2")
+	})
+}
+
 func TestPlatformIsChosen(t *testing.T) {
 	for platform, want := range map[string]string{
 		"linux/amd64":  "amd64",

@@ -64,6 +64,9 @@ func (p Pool) template(image string) workload.Pod {
 			DropCapabilities: []string{"NET_RAW", "MKNOD"},
 		},
 	}
+	if strings.Contains(image, "@") { // also beside the tag "latest", a start must not need the image's registry
+		pod.PullPolicy = workload.PullIfNotPresent
+	}
 	if p.Start != "" {
 		pod.Command = []string{"/bin/sh", "-c", p.Start}
 	}
@@ -93,7 +96,8 @@ func (p Pool) version(image string) string {
 
 func poolKey(name string) string { return namespace + "/" + name }
 
-// SetPool creates or replaces a pool. The sandboxes in use stay as they are.
+// SetPool creates or replaces a pool. The sandboxes in use stay as they are. image should have a digest, since nodes do
+// not pull a tag again that has moved.
 func (s *Service) SetPool(ctx context.Context, name, image string, p Pool) error {
 	if err := checkName("name", name); err != nil {
 		return err
