@@ -30,6 +30,7 @@ func (w *wiring) newVolumes(pods poddir.Root, access podAccess) *volume.Volumes 
 		},
 		MarkProvisioned: w.markProvisioned,
 		ClaimOf:         w.claimOf,
+		Pods:            pods,
 		Persistent:      w.wirePersistentVolumes(pods, access),
 		Logger:          w.log,
 	})

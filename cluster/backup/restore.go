@@ -46,7 +46,8 @@ type Restored struct {
 	// Lost is what RestoreOptions.WithoutSecrets has left out.
 	Lost Locked
 	// Expiring are the pods that their expiry will delete, in an hour at the earliest. They may have been extended or
-	// paused after the backup, so tell their users, or set the expiries again.
+	// paused after the backup, so tell their users, or set the expiries again. A pod that can be saved is not among
+	// them, since it gets SaveAtExpiry.
 	Expiring []workload.Pod
 }
 

@@ -16,6 +16,12 @@ func (p *Pod) HoldsFiles() bool {
 	return p.isKept() && p.Status.Node != "" && (!p.Finished() || p.Status.hasRun())
 }
 
+// HasFilesOnNode is [Pod.HoldsFiles], but false once the pod's node has reported that the files are lost.
+func (p *Pod) HasFilesOnNode() bool {
+	exit := p.Status.Exit
+	return p.HoldsFiles() && !(p.Finished() && exit != nil && exit.Cause == cause.FilesLost)
+}
+
 // hasRun reports whether a finished pod has any sign that its main container has started on its node.
 func (s *PodStatus) hasRun() bool {
 	return s.Restarts > 0 || s.ImageID != "" || !s.ReadySince.IsZero() || s.Exit == nil || !s.Exit.Started.IsZero() ||
@@ -43,6 +49,13 @@ func (p *Pod) endInPlace(why string) {
 	if s.Stop != Save {
 		s.Stop, s.Cause, s.Message = "", "", ""
 	}
+}
+
+// CanBeSaved reports whether the pod has what SaveAtExpiry and [Pods.Save] need.
+func (p *Pod) CanBeSaved() bool {
+	v := newValidator("Pod", p.Key())
+	v.checkSavable("", p)
+	return p.isKept() && v.Err() == nil
 }
 
 // checkSavable checks what a pod needs for SaveAtExpiry and for [Pods.Save].

@@ -377,6 +377,10 @@ type PodStatus struct {
 	// failed. It is "Wanted" while [Pods.Restart] waits to get them back, and otherwise empty.
 	Room string `json:"room,omitempty"`
 
+	// Restored is set from a restore of the cluster until a pod with KeepFiles is restarted. Files that a node has from
+	// this placement on are newer than those that the row leads to, and replace them.
+	Restored uint64 `json:"restored,omitempty"`
+
 	// AwaitsStartup means that the main container runs, and has yet to pass its PostStart hook or its Startup probe.
 	AwaitsStartup bool `json:"awaitsStartup,omitempty"`
 	// Outcome is set once a pod that is deleted or evicted has stopped, just before the pod leaves its node. Outcome is

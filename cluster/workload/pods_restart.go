@@ -15,6 +15,7 @@ import (
 var (
 	errStillStopping = errors.New("workload: the pod has not stopped yet")
 	errLacksRoom     = errors.New("workload: the pod has given up its room")
+	errIsRestored    = errors.New("workload: the pod's row is from a backup")
 )
 
 // roomPatience is how long Restart waits for the scheduler, which may have to preempt other pods.
@@ -31,14 +32,20 @@ const roomPatience = 15 * time.Second
 //
 // Errors: raftstore.ErrNotFound; a *clusterparts.FieldError for a pod without KeepFiles or of a set, and for a year
 // beyond 9999; raftstore.ErrConflict if the pod is being deleted, or the node with its files is silent, drained or
-// full; the errors of the store.
+// full; [ErrRejoining]; the errors of the store.
 func (t *Pods) Restart(
 	ctx context.Context, key string, expires time.Time, opts ...raftstore.WriteOption,
 ) (raftstore.Revision, error) {
 	var giveUp time.Time
+	haveNodesRejoined := false
 	for {
 		rev, err := t.store.Update(ctx, func(tx *raftstore.Tx) error {
-			return t.raw.UpdateTx(tx, key, func(p *Pod) error { return t.restartTx(tx, p, expires) })
+			return t.raw.UpdateTx(tx, key, func(p *Pod) error {
+				if p.mayStartOutdated() && !haveNodesRejoined {
+					return errIsRestored
+				}
+				return t.restartTx(tx, p, expires)
+			})
 		}, opts...)
 		if err == nil {
 			return rev, nil
@@ -49,6 +56,9 @@ func (t *Pods) Restart(
 		} else if errors.Is(err, errLacksRoom) {
 			giveUp = cmp.Or(giveUp, time.Now().Add(roomPatience))
 			err = t.askForRoom(ctx, key, giveUp, opts)
+		} else if errors.Is(err, errIsRestored) { // within the transaction, each change of a node would repeat it
+			err = t.checkRejoined(ctx)
+			haveNodesRejoined = err == nil
 		}
 		if err != nil {
 			return 0, fmt.Errorf("workload: restarting pod %s: %w", key, err)

@@ -36,7 +36,7 @@ func (s *sweeper) recoverImages(ctx context.Context) error {
 
 	data, _ := os.ReadFile(s.dir.join(storeNoteFile)) // without the note, the store may be a restored one
 	if json.Unmarshal(data, &s.note) == nil && s.note.Cluster == s.node.Store.Stats().Cluster {
-		return nil
+		return s.releaseSavedPods(ctx)
 	}
 
 	files, err := s.dir.listBlobs()
@@ -54,13 +54,35 @@ func (s *sweeper) recoverImages(ctx context.Context) error {
 		return err
 	}
 
-	return s.returnSaves(ctx)
+	return s.releaseSavedPods(ctx)
+}
+
+// releaseSavedPods gives the pods their newest saves, and then takes back the mark of enterRecords.
+func (s *sweeper) releaseSavedPods(ctx context.Context) error {
+	if err := s.returnSaves(ctx); err != nil {
+		return err
+	}
+
+	mark := schema.EnteringSaves + s.node.Name()
+	if _, err := s.node.Store.Get(ctx, mark, raftstore.Local()); errors.Is(err, raftstore.ErrNotFound) {
+		return nil
+	}
+	if _, err := s.node.Store.Delete(ctx, mark); err != nil {
+		return fmt.Errorf("letting the saved pods start: %w", err)
+	}
+
+	return nil
 }
 
 func (s *sweeper) enterRecords(ctx context.Context) error {
 	records, err := s.dir.readRecords()
 	if err != nil || len(records) == 0 {
 		return err
+	}
+
+	// A pod that started meanwhile would get an older save.
+	if _, err := s.node.Store.Put(ctx, schema.EnteringSaves+s.node.Name(), nil); err != nil {
+		return fmt.Errorf("holding back the saved pods: %w", err)
 	}
 
 	all, err := s.readContents(ctx, "")

@@ -125,6 +125,10 @@ func TestRestoredPodGetsItsNewestSave(t *testing.T) {
 				restore()
 				time.Sleep(time.Minute)
 
+				if _, err := s.Node("n1").Store.Get(t.Context(), schema.EnteringSaves+"n1"); err == nil {
+					t.Error("the saved pods are still held back")
+				}
+
 				if atBackup == &running {
 					if row := must(s.Node("n1").Pods.Get(t.Context(), pod.Key())); row.Value.Image != first {
 						t.Fatalf("a pod that may have newer files has got %s", row.Value.Image)
@@ -152,4 +156,33 @@ func TestRestoredPodGetsItsNewestSave(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestRestoredSaveGoesOnceTheNewerFilesOfANodeAreSaved(t *testing.T) {
+	scale.Gate(t)
+
+	synctest.Test(t, func(t *testing.T) {
+		s, base := newSiteOnDisk(t), newPicture(1000)
+		pod := workload.Pod{Namespace: "default", Name: "box", Image: app, KeepFiles: true}
+		save := func(placement, restored uint64) {
+			name := schema.SaveName(pod.Key(), pod.Status.Created, placement)
+			pod.Image = must(s.snapshot(t.Context(), app, name, newPodsNode(base.layer).answer))
+			pod.Status = workload.PodStatus{Phase: workload.Succeeded, Restored: restored}
+			must(schema.Unchecked[workload.Pod](s.Node("n1").Store, schema.Pods).Put(t.Context(), pod.Key(), pod))
+		}
+
+		restore := s.backUp()
+		save(8, 0)
+		time.Sleep(time.Minute)
+		restore()
+		time.Sleep(time.Minute)
+
+		save(20, 9)
+		time.Sleep(3 * time.Minute)
+
+		repository, _, _ := strings.Cut(pod.Image, "@")
+		if names := s.members["n1"].listNames(); !slices.Equal(names, []string{repository + ":20"}) {
+			t.Errorf("the registry has %v", names)
+		}
+	})
 }

@@ -9,7 +9,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/cause"
 	"github.com/clusterparts/clusterparts/cluster/internal/leader"
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/workload"
@@ -81,7 +80,7 @@ func (s *sweeper) retryReturns(ctx context.Context) error {
 	var left []string
 	for _, key := range s.returning {
 		row, err := s.node.Pods.Get(ctx, key, raftstore.Local())
-		if err == nil && hasLiveFiles(&row.Value) {
+		if err == nil && row.Value.HasFilesOnNode() {
 			left = append(left, key)
 			continue
 		}
@@ -105,16 +104,10 @@ func (s *sweeper) retryReturns(ctx context.Context) error {
 	return errors.Join(errs...)
 }
 
-// hasLiveFiles reports whether a node may have files of the pod that are newer than any save.
-func hasLiveFiles(p *workload.Pod) bool {
-	exit := p.Status.Exit
-	return p.HoldsFiles() && !(p.Finished() && exit != nil && exit.Cause == cause.FilesLost)
-}
-
 // returnSaveTx makes the newest restored save the image of a pod, if that save is later than the pod's. It returns the
 // earlier restored saves, which it removes.
 func (r *Registry) returnSaveTx(tx *raftstore.Tx, p *workload.Pod) (replaced []*storedManifest, _ error) {
-	if hasLiveFiles(p) || p.Status.Stop == workload.Delete {
+	if p.HasFilesOnNode() || p.Status.Stop == workload.Delete {
 		return nil, nil
 	}
 
@@ -128,9 +121,15 @@ func (r *Registry) returnSaveTx(tx *raftstore.Tx, p *workload.Pod) (replaced []*
 		}
 	}
 
-	// A pod that has run on since the restore is saved with the backup's placement, so the time must agree.
 	image, _ := parseName(p.Image) // it need not be a save
 	current := r.readContentsTx(tx, saved).manifests[image.digest]
+
+	// A node has brought files that came from the restored saves, and those files are saved now.
+	if newest.savedPlacement() < p.Status.Restored && p.Status.Restored <= current.savedPlacement() && p.Saved() {
+		return r.removeWaitingTx(tx, waiting, nil), nil
+	}
+
+	// A pod that has run on since the restore is saved with the backup's placement, so the time must agree.
 	if newest.savedPlacement() <= current.savedPlacement() || current != nil && current.Pushed.After(newest.Pushed) {
 		return nil, nil
 	}
@@ -139,17 +138,11 @@ func (r *Registry) returnSaveTx(tx *raftstore.Tx, p *workload.Pod) (replaced []*
 		return nil, err
 	}
 
-	for tag := range waiting.tags {
-		tx.Delete(r.tags.Prefix() + tagKey(restored, tag))
-	}
-	for id, m := range waiting.manifests {
-		tx.Delete(r.manifests.Prefix() + manifestKey(restored, id))
-		if m != newest {
-			replaced = append(replaced, m)
-		}
-	}
-
+	replaced = r.removeWaitingTx(tx, waiting, newest)
 	p.Image, p.PullPolicy = imageName{repository: saved, digest: newest.id}.String(), workload.PullIfNotPresent
+	if p.Status.Restored != 0 { // the files that a node has left over from an earlier placement are older
+		p.Status.Restored = max(p.Status.Restored, newest.savedPlacement()+1)
+	}
 	if p.Finished() && !p.Saved() {
 		tx.Delete(p.PlacementFence().Key)
 		leader.MarkSaved(p)
@@ -158,4 +151,19 @@ func (r *Registry) returnSaveTx(tx *raftstore.Tx, p *workload.Pod) (replaced []*
 	}
 
 	return replaced, nil
+}
+
+// removeWaitingTx removes the rows of a pod's restored saves, and returns those saves but one, which may be nil.
+func (r *Registry) removeWaitingTx(tx *raftstore.Tx, waiting *contents, but *storedManifest) (rest []*storedManifest) {
+	for tag := range waiting.tags {
+		tx.Delete(r.tags.Prefix() + tagKey(waiting.repository, tag))
+	}
+	for id, m := range waiting.manifests {
+		tx.Delete(r.manifests.Prefix() + manifestKey(waiting.repository, id))
+		if m != but {
+			rest = append(rest, m)
+		}
+	}
+
+	return rest
 }

@@ -51,6 +51,7 @@ func leaveNode(s *workload.PodStatus, code, why string) {
 		Resize:   s.Resize,
 		Written:  s.Written,
 		Taken:    s.Taken,
+		Restored: s.Restored,
 		Cause:    code,
 		Message:  why,
 	}

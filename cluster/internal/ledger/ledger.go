@@ -49,7 +49,7 @@ func (l Ledger) isRowFromBackupTx(tx *raftstore.Tx) bool {
 func (l Ledger) Survey(ctx context.Context) (s volume.Survey, err error) {
 	isRestored := false
 	if _, err := l.Store.Update(ctx, func(tx *raftstore.Tx) error {
-		isRestored = l.isRowFromBackupTx(tx)
+		isRestored, s.WantsPods = l.isRowFromBackupTx(tx), l.mayReportPodsTx(tx)
 		return nil
 	}); err != nil {
 		return s, err
@@ -104,6 +104,8 @@ func (l Ledger) Enter(ctx context.Context, f volume.Finding) (warnings []volume.
 		return l.restoreVolume(ctx, f.Record, f.Boot)
 	case volume.Present:
 		return l.adoptClaims(ctx, f.Keys, f.Retain)
+	case volume.Kept:
+		return l.adoptFiles(ctx, f.Pod)
 	case volume.Unmounted:
 		enter = l.doubtAttachment
 	case volume.MovedAside:

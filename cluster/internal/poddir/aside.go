@@ -31,6 +31,23 @@ func (r Root) ClusterOf(key string) string {
 	return string(id)
 }
 
+// ListKeptForOthers returns the records of the pods with kept files that the store with that ID has not had.
+func (r Root) ListKeptForOthers(id string) (pods []workload.Pod) {
+	entries, _ := os.ReadDir(string(r)) // there may be none
+	for _, entry := range entries {
+		dir := filepath.Join(string(r), entry.Name())
+		if !IsKept(dir) {
+			continue
+		}
+
+		if p, found := ReadRecord(dir); found && Name(p.Key()) == entry.Name() && r.ClusterOf(p.Key()) != id {
+			pods = append(pods, p)
+		}
+	}
+
+	return pods
+}
+
 // SetAside moves a pod's directory into the AsideDir of its node, and returns the new path.
 func (r Root) SetAside(p *workload.Pod) (string, error) {
 	_ = crilog.Unpublish(r.Of(p.Key())) // crilog.Sweep finds what stays

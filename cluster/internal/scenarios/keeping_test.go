@@ -1,7 +1,6 @@
 package scenarios
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"io/fs"
@@ -16,7 +15,6 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
-	backups "github.com/clusterparts/clusterparts/cluster/backup"
 	"github.com/clusterparts/clusterparts/cluster/internal/cause"
 	"github.com/clusterparts/clusterparts/cluster/internal/snapshots"
 	"github.com/clusterparts/clusterparts/cluster/runner"
@@ -532,18 +530,9 @@ func TestPodWithoutItsFilesFreesItsNodeAtItsExpiry(t *testing.T) {
 }
 
 func TestRestoreNeitherDeletesNorGivesAwayKeptFiles(t *testing.T) {
-	onDisk := func(c *cluster.Config) {
-		c.Tune = func(p *cluster.Parts) {
-			if p.Store != nil {
-				p.Store.FS = nil
-			}
-		}
-	}
-
 	atKeptSite(t, workload.TakeOptions{TTL: 20 * time.Second}, func(s *keptSite) {
 		s.rollOut(s.n, poolKey, workload.Set{Pool: &workload.Pool{Buffer: 1}, Pod: keptPod()})
-		var saved bytes.Buffer
-		must(s.n.Store.Backup(s.ctx, &saved))(s.t)
+		restore := s.backUp()
 
 		// The backup has one pod as expired and one as free, and lacks the third.
 		first := s.key
@@ -554,19 +543,8 @@ func TestRestoreNeitherDeletesNorGivesAwayKeptFiles(t *testing.T) {
 		}
 		time.Sleep(20 * time.Second)
 
-		cfg := s.n.Config()
-		check(s.t, errors.Join(s.Node("w1").Close(), s.Node("w2").Close(), s.n.Close()))
-		check(s.t, os.RemoveAll(filepath.Join(cfg.Dir, "store")))
-		must(backups.Restore(s.ctx, cfg, &saved, backups.RestoreOptions{}))(s.t)
-		s.n = must(s.Start("n1"))(s.t)
-		check(s.t, s.n.WaitReady(s.ctx))
-
-		for _, name := range []string{"w1", "w2"} {
-			if worker := must(s.Start(name))(s.t); worker.WaitReady(s.ctx) != nil { // its saved rows are void
-				<-worker.Done()
-				must(s.Start(name))(s.t)
-			}
-		}
+		restore()
+		s.rejoin("w1", "w2")
 		time.Sleep(failover)
 
 		next := s.n.Session(s.take(s.n, workload.TakeOptions{}).Key())
@@ -579,11 +557,11 @@ func TestRestoreNeitherDeletesNorGivesAwayKeptFiles(t *testing.T) {
 		must(s.n.Pods.Delete(s.ctx, first))(s.t)
 		time.Sleep(failover)
 
-		aside := must(filepath.Glob(filepath.Join(cfg.Dir, "..", "w?", "set-aside", "*", "root", "work")))(s.t)
+		aside := must(filepath.Glob(filepath.Join(s.n.Config().Dir, "..", "w?", "set-aside", "*", "root", "work")))(s.t)
 		if len(aside) != 2 {
 			s.t.Errorf("the files %q are set aside; want two", aside)
 		}
-	}, onDisk)
+	}, withStoreOnDisk)
 }
 
 func TestStepRemovesKeptFilesOnlyWithThePod(t *testing.T) {

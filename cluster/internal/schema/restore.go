@@ -12,6 +12,23 @@ import (
 // than it may have been taken, so the set's next taker replaces them, and deletes the key.
 func RestoredSetKey(owner string) string { return Takes + owner + "#restored" }
 
+const (
+	// FormerClusters has, as a list in JSON, the IDs of clusters that the nodes' rows had at the last restore. A node
+	// whose row still has one of them has not rejoined.
+	FormerClusters = prefix + "restore/clusters"
+	// EnteringSaves has an empty key for each server whose registry is giving a restored store its newer saves.
+	EnteringSaves = prefix + "restore/saves/"
+)
+
+// JoinedNode is the part of a node's row that says which cluster the node has joined, and as what.
+type JoinedNode struct {
+	Status struct {
+		Cluster  string `json:"cluster"`
+		RunsPods bool   `json:"runsPods"`
+		Worker   bool   `json:"worker"`
+	} `json:"status"`
+}
+
 // Rejoining finds the nodes that have not joined since a restore. Until they have, the store may not know of their
 // volumes. The zero value is ready, and safe for concurrent use.
 type Rejoining struct{ over atomic.Bool }
@@ -28,12 +45,7 @@ func (r *Rejoining) AwaitedNode(ctx context.Context, store *raftstore.Store) (st
 			return "", err
 		}
 
-		var row struct {
-			Status struct {
-				Cluster  string `json:"cluster"`
-				RunsPods bool   `json:"runsPods"`
-			} `json:"status"`
-		}
+		var row JoinedNode
 		if json.Unmarshal(kv.Value, &row) == nil && row.Status.RunsPods && row.Status.Cluster != "" &&
 			row.Status.Cluster != store.Stats().Cluster {
 			return kv.Key[len(Nodes):], nil

@@ -25,6 +25,8 @@ type Survey struct {
 	Deleted  map[string]uint64 `json:"deleted,omitempty"`
 	Rivals   []string          `json:"rivals,omitempty"`   // claims with a directory here and on other nodes
 	Attached []string          `json:"attached,omitempty"` // volumes that a backup has on this node
+	// WantsPods asks for findings of the kind Kept, which a server of v0.8.0 would refuse.
+	WantsPods bool `json:"wantsPods,omitempty"`
 }
 
 // Finding is something that a node has found on its disk.
@@ -33,6 +35,7 @@ type Finding struct {
 	Keys   []string `json:"keys,omitempty"` // at most MaxKeys
 	Record Record   `json:"record,omitzero"`
 	Boot   string   `json:"boot,omitempty"` // with Record: the machine's present one
+	Pod    KeptPod  `json:"pod,omitzero"`
 	// Retain means, with Present, that the claims had the policy Retain when the node last knew them.
 	Retain bool `json:"retain,omitempty"`
 }
@@ -47,6 +50,7 @@ const (
 	MovedAside = "movedAside" // of Survey.Deleted
 	Present    = "present"    // claims with a directory
 	Missing    = "missing"    // of Survey.Rivals
+	Kept       = "kept"       // the files of Pod are from before a restore
 )
 
 // Warning is what has become of a finding, for the node's log.
@@ -61,6 +65,7 @@ const (
 	ClaimKept      = "claimKept"
 	ClaimContested = "claimContested"
 	ClaimRetained  = "claimRetained"
+	FilesAdopted   = "filesAdopted"
 	RowRestored    = "rowRestored"
 	RowKept        = "rowKept"
 	RowRefused     = "rowRefused"
@@ -73,6 +78,10 @@ const (
 func (v *Volumes) Reconcile(ctx context.Context, l Ledger, csiDir string) error {
 	s, err := l.Survey(ctx)
 	if err != nil {
+		return err
+	}
+
+	if err := v.enterKeptPods(ctx, l, s); err != nil {
 		return err
 	}
 
@@ -179,6 +188,9 @@ func (v *Volumes) enterFinding(ctx context.Context, l Ledger, f Finding) error {
 			log.Warn("another node has a directory of this claim too, so its pods wait", "claim", w.Claim)
 		case ClaimRetained:
 			log.Warn("a claim gets the policy Retain back, which the backup lacks", "claim", w.Claim)
+		case FilesAdopted:
+			log.Warn("the files of a pod are newer than the backup, so the pod is stopped and keeps them",
+				"pod", f.Pod.Key)
 		case RowRestored:
 			log.Warn("a volume that the store lacks is put again, and is kept when its claim is deleted",
 				"volume", known.Name, "claim", known.Status.Claim)

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/internal/mirror"
+	"github.com/clusterparts/clusterparts/cluster/internal/poddir"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/chans"
 	"github.com/clusterparts/clusterparts/internal/retry"
@@ -30,6 +31,7 @@ type Config struct {
 	// ClaimOf returns any claim that a pod on this node names, or the zero value.
 	ClaimOf    func(key string) workload.Claim
 	Persistent PersistentConfig
+	Pods       poddir.Root // whose kept files Reconcile reports
 	Logger     *slog.Logger
 }
 
