@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net/http"
+	"strings"
 	"sync"
 	"syscall"
 	"time"
@@ -26,7 +27,20 @@ func serviceOf(node *orchestrator.Node) *api.Service {
 		return err
 	}
 
-	return api.New(node.Node, removeImage)
+	service := api.New(node.Node, removeImage)
+	service.ListImages = func(ctx context.Context) ([]api.Image, error) { return listImages(ctx, node.Registry) }
+	return service
+}
+
+func listImages(ctx context.Context, from *registry.Registry) (images []api.Image, _ error) {
+	all, err := from.List(ctx)
+	for _, found := range all {
+		if name, isOwn := strings.CutPrefix(found.Name, registry.Host+"/"); isOwn {
+			images = append(images, api.Image{Name: name, Pushed: found.Pushed, HasFiles: len(found.Platforms) > 0})
+		}
+	}
+
+	return images, err
 }
 
 // serve runs the API on each server. All state is in the cluster's store, so a client may ask any of them.

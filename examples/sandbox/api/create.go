@@ -122,6 +122,13 @@ func (a *account) findOrAdd(ctx context.Context, draft record) (sandbox, raftsto
 			return err
 		})
 
+		if errors.Is(err, errUncheckedSnapshot) {
+			if err := a.checkSnapshot(ctx, want.Snapshot); err != nil {
+				return sandbox{}, 0, err
+			}
+			continue
+		}
+
 		if err == nil && !box.Spec.equals(want) {
 			return sandbox{}, 0, fmt.Errorf("sandbox %s has other options: %w", name, errInUse)
 		}
@@ -157,6 +164,9 @@ func (a *account) addTx(ctx context.Context, tx *raftstore.Tx, draft record, pod
 		}
 		if row.Value.Image == "" {
 			return sandbox{}, invalid("snapshot", "is not complete")
+		}
+		if a.needsCheck(row.Value) {
+			return sandbox{}, errUncheckedSnapshot
 		}
 		from = row.Value
 	}

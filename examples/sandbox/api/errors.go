@@ -11,6 +11,7 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/session"
 	"github.com/clusterparts/clusterparts/cluster/state"
+	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -39,6 +40,13 @@ func (e *missingError) Unwrap() error { return raftstore.ErrNotFound }
 func orMissing(err error, kind, name string) error {
 	if errors.Is(err, raftstore.ErrNotFound) {
 		return &missingError{kind: kind, name: name}
+	}
+	return err
+}
+
+func ignoreNotFound(err error) error {
+	if errors.Is(err, raftstore.ErrNotFound) {
+		return nil
 	}
 	return err
 }
@@ -107,6 +115,8 @@ func (s *Service) describeError(out http.ResponseWriter, in *http.Request, err e
 		return status, err.Error()
 	case errors.Is(err, raftstore.ErrConflict), errors.Is(err, raftstore.ErrNotFound):
 		message = "another request has come between"
+	case errors.Is(err, workload.ErrRejoining):
+		message = "the cluster has been restored, and a node that may have newer files of the sandbox is not back yet"
 	case status == http.StatusServiceUnavailable, status == http.StatusGatewayTimeout:
 		message = "the cluster could not finish the request, which may have taken effect"
 	default:

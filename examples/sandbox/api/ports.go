@@ -113,16 +113,21 @@ func (p Ports) expose(ctx context.Context, r *request, box sandbox) error {
 }
 
 // unexposeIfRevoked is needed since Expose does not check the key, and may write its route after a revocation has
-// closed the ports.
+// closed the ports. After a failure it goes on beside the request.
 func (b sandbox) unexposeIfRevoked(ctx context.Context, host string) {
+	try := func(ctx context.Context) error {
+		_, err := b.owner.update(ctx, func(*raftstore.Tx) error { return nil })
+		if errors.Is(err, errKey) {
+			_, err = b.owner.node.Unexpose(ctx, b.PodKey, host)
+		}
+		return err
+	}
+
 	ctx, cancel := outlastClient(ctx)
 	defer cancel()
 
-	if _, err := b.reread(ctx); !errors.Is(err, errKey) {
-		return
-	}
-	if _, err := b.owner.node.Unexpose(ctx, b.PodKey, host); err != nil {
-		b.owner.log.Warn("a port of a revoked key is still exposed", "key", b.owner.key.Name, "error", err)
+	if try(ctx) != nil {
+		go b.owner.insist("closing a port if key "+b.owner.key.Name+" is revoked", try)
 	}
 }
 

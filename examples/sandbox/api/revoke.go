@@ -69,6 +69,10 @@ func (s *Service) DeleteKey(ctx context.Context, name string) error {
 		}
 	}
 
+	if err := a.removeImagesBelow(ctx, a.imagePrefix()); err != nil { // a restore leaves images without rows
+		return fmt.Errorf("deleting the images of key %s: %w", name, err)
+	}
+
 	if _, err := s.keys.Delete(ctx, name, raftstore.IfRevision(revoked)); err != nil {
 		return fmt.Errorf("deleting key %s: %w", name, err)
 	}
@@ -99,6 +103,34 @@ func (s *Service) revoke(ctx context.Context, name string) (a *account, rev raft
 	return a, rev, nil
 }
 
+// keepRevokedPortsClosed finishes what a command or a server that has failed has left open, until the node stops.
+func (s *Service) keepRevokedPortsClosed() {
+	for event, err := range s.keys.Watch(context.Background()) {
+		if err == nil && event.Op == clusterparts.Put && event.Value.IsRevoked() {
+			s.insist("closing the ports of key "+event.Key, s.accountOf(event.Value).unexposeAll)
+		}
+	}
+}
+
+// insist repeats a step until it succeeds, or the node stops.
+func (s *Service) insist(step string, try func(context.Context) error) {
+	for pause := time.Second; ; pause = min(2*pause, 10*time.Second) {
+		ctx, cancel := context.WithTimeout(context.Background(), patience)
+		err := try(ctx)
+		cancel()
+		if err == nil {
+			return
+		}
+
+		select {
+		case <-time.After(pause):
+			s.log.Warn("a step of the sandbox service is repeated", "step", step, "error", err)
+		case <-s.node.Done():
+			return
+		}
+	}
+}
+
 // unexposeAll is needed since the gateways lead to the ports from /v1 without asking the service.
 func (a *account) unexposeAll(ctx context.Context) error {
 	rows, err := values(ctx, a.sandboxes)
@@ -119,6 +151,11 @@ func (a *account) unexposeAll(ctx context.Context) error {
 		pod := strings.TrimPrefix(route.Value.Owner, a.node.Pods.Prefix())
 		if !isOwn[pod] {
 			continue
+		}
+
+		// A route that was read before this check cannot be one of the key's next token.
+		if key, err := a.keys.Get(ctx, a.key.Name); err != nil || !key.Value.IsRevoked() {
+			return ignoreNotFound(err)
 		}
 
 		for _, host := range route.Value.Hosts {

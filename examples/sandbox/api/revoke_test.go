@@ -240,6 +240,18 @@ func TestRevocationClosesPorts(t *testing.T) {
 	})
 }
 
+func TestPortThatARevocationHasFailedToCloseIsClosedLater(t *testing.T) {
+	withVisitors(t, func(f *fixture) {
+		f.alice.do("PUT sandboxes/a", fromPool)
+		host := decode[struct{ Host string }](f.alice.do("PUT sandboxes/a/ports/80", "")).Host
+
+		// The command has got no further than this.
+		must(f.node.Store.Put(f.Context(), "/sandbox/keys/alice", []byte(`{"name": "alice"}`)))
+		time.Sleep(time.Minute)
+		f.expectPage(host, 404, "not found")
+	})
+}
+
 func TestRemovingAPoolDeletesNoWork(t *testing.T) {
 	withService(t, func(f *fixture) {
 		c := f.alice

@@ -22,6 +22,10 @@ const namespace = "sandboxes"
 
 // Service keeps all its state in the cluster's store, so any number of them can work at once, on any servers.
 type Service struct {
+	// ListImages returns the images of the cluster's registry, with which the snapshots are compared after a restore.
+	// Set it before the first call. Default: they are not compared.
+	ListImages func(context.Context) ([]Image, error)
+
 	node        *cluster.Node
 	log         *slog.Logger
 	keys        *table.Table[Key]
@@ -43,9 +47,11 @@ func New(node *cluster.Node, removeImage func(ctx context.Context, name string) 
 }
 
 // Handler returns the HTTP API, which also serves visitors of sandboxes' ports. Call [Service.Isolate] first.
-// Handler also starts to encrypt the rows of earlier releases, which ends with the node at the latest.
+// Handler also starts to encrypt the rows of earlier releases, and to keep the ports of revoked keys closed. Both end
+// with the node at the latest.
 func (s *Service) Handler(ports Ports) http.Handler {
 	go s.sealAll()
+	go s.keepRevokedPortsClosed()
 
 	return s.withVisitors(ports, s.withE2B(ports, s.serveV1(ports)))
 }

@@ -24,6 +24,13 @@ type snapshot struct {
 	Created time.Time `json:"created"`
 	Tag     string    `json:"tag"`             // its name in the registry
 	Image   string    `json:"image,omitempty"` // empty until the snapshot is complete
+	// Store is the ID of the last store in which the row is known to have fitted the registry. A restore changes the ID.
+	Store string `json:"store,omitempty"`
+}
+
+func (s snapshot) forClient() snapshot {
+	s.Store = ""
+	return s
 }
 
 // saveSnapshot fills in and stores a snapshot that has a valid name.
@@ -34,10 +41,11 @@ func (b sandbox) saveSnapshot(ctx context.Context, saved snapshot) (snapshot, er
 
 	saved.Pool, saved.Sandbox, saved.Source = b.Pool, b.Name, b.ID
 	saved.Created = time.Now()
-	saved.Tag = "snapshots/" + randomName() + ":1"
+	a := b.owner
+	saved.Tag = a.imagePrefixOf(saved.Name) + randomName() + ":1"
+	saved.Store = a.storeID()
 
 	// The row comes first, so that it counts for the quota, and names the image even if this server fails.
-	a := b.owner
 	rev, err := a.update(ctx, func(tx *raftstore.Tx) error { return a.reserveSnapshotTx(tx, saved) })
 	if err != nil {
 		return snapshot{}, fmt.Errorf("creating snapshot %s: %w", saved.Name, err)
@@ -106,6 +114,12 @@ func (a *account) removeSnapshot(ctx context.Context, row table.Row[snapshot]) e
 
 	if err := a.removeImage(ctx, row.Value.Tag); err != nil {
 		return fmt.Errorf("removing the image of snapshot %s: %w", row.Key, err)
+	}
+
+	if row.Value.Store != a.storeID() { // it may have been replaced after the backup
+		if err := a.removeImagesBelow(ctx, a.imagePrefixOf(row.Key)); err != nil {
+			return fmt.Errorf("removing the later images of snapshot %s: %w", row.Key, err)
+		}
 	}
 
 	_, err := a.snapshots.Delete(ctx, row.Key, raftstore.IfRevision(row.Revision))

@@ -135,7 +135,7 @@ func createSnapshot(ctx context.Context, r *request) error {
 		return err
 	}
 
-	return r.reply(saved)
+	return r.reply(saved.forClient())
 }
 
 func listSnapshots(ctx context.Context, r *request) error {
@@ -143,6 +143,11 @@ func listSnapshots(ctx context.Context, r *request) error {
 	if err != nil {
 		return err
 	}
+
+	for i, saved := range all {
+		all[i] = saved.forClient()
+	}
+
 	return r.reply(all)
 }
 
