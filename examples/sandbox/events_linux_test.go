@@ -241,7 +241,7 @@ func (s *trial) offerImage(version string) {
 	}
 
 	image := must(imagefile.Image{Env: []string{"PATH=/bin"}, Layers: []imagefile.Layer{files}}.Archive())
-	must(s.server.Run(t.Context(), image, `sandbox image push - shell:1
+	must(s.server.Run(s.Context(), image, `sandbox image push - shell:1
 		sandbox pool set shell registry.cluster.local/shell:1 -buffer 1 -memory 64 -disk 16 \
 			-start "exec /bin/httpd -f -p 127.0.0.1:8080"`))
 }

@@ -91,8 +91,8 @@ func withNetworks(peers []netpolicy.ClusterPeer, ranges []netip.Prefix) []netpol
 
 	room := maxClusterItems - len(peers)
 	if room <= 0 { // the rule fails closed
-		all := []netip.Prefix{netip.PrefixFrom(netip.IPv4Unspecified(), 0), netip.PrefixFrom(netip.IPv6Unspecified(), 0)}
-		return []netpolicy.ClusterPeer{{Networks: all}}
+		v4, v6 := netip.PrefixFrom(netip.IPv4Unspecified(), 0), netip.PrefixFrom(netip.IPv6Unspecified(), 0)
+		return []netpolicy.ClusterPeer{{Networks: []netip.Prefix{v4, v6}}}
 	}
 
 	peers = slices.Clone(peers)

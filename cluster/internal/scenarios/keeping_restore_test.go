@@ -56,7 +56,8 @@ func (s *keptSite) wakeOn(worker string) {
 	check(s.t, s.n.Cordon(s.ctx, otherWorker(worker)))
 	time.Sleep(time.Second)
 
-	if s.home = s.restart().Status.Node; s.home != worker {
+	s.home = s.restart().Status.Node
+	if s.home != worker {
 		s.t.Fatalf("the pod is on %s; want %s", s.home, worker)
 	}
 	check(s.t, s.n.Uncordon(s.ctx, otherWorker(worker)))

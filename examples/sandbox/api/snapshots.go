@@ -24,7 +24,7 @@ type snapshot struct {
 	Created time.Time `json:"created"`
 	Tag     string    `json:"tag"`             // its name in the registry
 	Image   string    `json:"image,omitempty"` // empty until the snapshot is complete
-	// Store is the ID of the last store in which the row is known to have fitted the registry. A restore changes the ID.
+	// Store is the ID of the last store in which the row has fitted the registry. A restore changes the ID.
 	Store string `json:"store,omitempty"`
 }
 

@@ -140,8 +140,8 @@ func (b sandbox) confirmStart(ctx context.Context, ttl int64) (sandbox, error) {
 	return b.reread(ctx)
 }
 
-// needsConfirmation leaves out a sandbox whose TTL was cut short, since its client expects a later end. So may the client
-// of one that has run on since a restore.
+// needsConfirmation leaves out a sandbox whose TTL was cut short, since its client expects a later end. So may the
+// client of one that has run on since a restore.
 func (b sandbox) needsConfirmation() bool {
 	mayEndEarly := b.pod.Expires.Equal(b.endOfLife()) || b.pod.Status.Restored != 0
 	return b.state() == stateRunning && b.pod.SaveAtExpiry && !b.Spec.Sleep && !mayEndEarly
