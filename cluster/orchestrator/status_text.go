@@ -122,7 +122,9 @@ func (p *program) describeBrokenImages(images registry.Redundancy) (text string)
 	}
 	if len(saves) > 0 {
 		text += fmt.Sprintf("No running server has all of the image %s, the only copy of a saved pod's files. "+
-			`Bring its server back, or delete the pod that "%s image list" names.`+"\n", formatFirstName(saves), p.Name)
+			`Bring its server back, or delete the pod that "%s image list" names. `+
+			"Keep a pod that runs: its node has its files, and its next save ends this warning.\n",
+			formatFirstName(saves), p.Name)
 	}
 	if len(images.Damaged) > 0 {
 		text += fmt.Sprintf("The store has a damaged record of the image %s. If that lasts two minutes, %s.\n",
