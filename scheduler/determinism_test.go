@@ -1,6 +1,7 @@
 package scheduler
 
 import (
+	"fmt"
 	"maps"
 	"math/rand"
 	"reflect"
@@ -8,6 +9,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
@@ -111,5 +113,41 @@ func TestIrrelevantChangesKeepPlan(t *testing.T) {
 			twice(p.Requests)
 			return p
 		}), keep))
+	}
+}
+
+// The first two members differ only in their labels, and so only one of them can start a group.
+func TestGangWithEqualSpecsHasOnePlan(t *testing.T) {
+	near := func(app, topology string) []PodTerm {
+		return []PodTerm{{Selector: mustParseSelector(t, "app="+app), TopologyKey: topology}}
+	}
+	a, b := clusterparts.Labels{"app": "a"}, clusterparts.Labels{"app": "b"}
+	members := []Pod{
+		{Labels: a, Requests: Resources{"cpu": 1}, PodAffinity: near("b", clusterparts.LabelHostname)},
+		{Labels: b, Requests: Resources{"cpu": 1}, PodAffinity: near("b", clusterparts.LabelHostname)},
+		{Labels: b, Requests: Resources{"cpu": 2}, PodAntiAffinity: near("b", "zone")},
+		{Labels: b, Requests: Resources{"cpu": 2}, PodAffinity: near("a", "zone")},
+	}
+
+	plans := map[string]int{}
+	for range 200 {
+		s, err := New(Config{Objective: LeastAllocated})
+		must(t, err)
+		for i, zone := range []string{"x", "x", "y"} {
+			name := fmt.Sprint("n", i)
+			labels := clusterparts.Labels{clusterparts.LabelHostname: name, "zone": zone}
+			must(t, s.SetNode(Node{Name: name, Labels: labels, Allocatable: Resources{"cpu": 20}}))
+		}
+
+		must(t, s.SetGang(Gang{Namespace: "d", Name: "g", Min: 4}))
+		for i, p := range members {
+			p.Namespace, p.Name, p.Gang = "d", fmt.Sprint("m", i), "g"
+			must(t, s.SetPod(p))
+		}
+		plans[fmt.Sprint(s.Plan(nil, PlanOptions{}).Bind)]++
+	}
+
+	if len(plans) != 1 {
+		t.Errorf("the same calls give these plans: %v", plans)
 	}
 }

@@ -196,10 +196,13 @@ func (s *State) isStillRefused(d *Diagnosis) bool {
 // orderMembers sorts pending pods of a gang. The most constrained go first, and among those the largest, since small
 // ones can fill the gaps.
 func (s *sharedState) orderMembers(todo []*engine.Pod) []*engine.Pod {
+	// The first pod of a spec stands for all in the count of nodes, which depends on its labels too.
+	slices.SortFunc(todo, func(a, b *engine.Pod) int { return comparePodRefs(podRefOf(a), podRefOf(b)) })
+
 	feasible, sizes := s.eng.CountFeasibleNodes(todo), relativeSizes(todo)
-	slices.SortFunc(todo, func(a, b *engine.Pod) int {
+	slices.SortStableFunc(todo, func(a, b *engine.Pod) int {
 		return cmp.Or(cmp.Compare(b.Spec.Priority, a.Spec.Priority), cmp.Compare(feasible[a.Spec], feasible[b.Spec]),
-			cmp.Compare(sizes[b.Spec], sizes[a.Spec]), comparePodRefs(podRefOf(a), podRefOf(b)))
+			cmp.Compare(sizes[b.Spec], sizes[a.Spec]))
 	})
 	return todo
 }

@@ -339,7 +339,8 @@ func (m *moveSimulation) rebalancePod(p *engine.Pod, n *engine.Node) (why *Diagn
 	}
 
 	moves, penalty := len(m.made), m.penalty
-	if why = m.tryMove(p); why != nil || mustMove || m.penalty < penalty {
+	why = m.tryMove(p)
+	if why != nil || mustMove || m.penalty < penalty {
 		return why
 	}
 	m.undoMoves(moves)
