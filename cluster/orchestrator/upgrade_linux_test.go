@@ -243,7 +243,8 @@ type webCluster struct {
 // connectToPods opens connections that must outlast each restart, under the rules of webPolicy.
 func (c *webCluster) connectToPods() {
 	first := c.machines[0]
-	pods := first.succeeds(curlAPI(first.succeeds("orchestrator token login", ""), "/api/v1/namespaces/default/pods"), "")
+	token := first.succeeds("orchestrator token login", "")
+	pods := first.succeeds(curlAPI(token, "/api/v1/namespaces/default/pods"), "")
 	for _, found := range regexp.MustCompile(`"podIP": ?"([^"]+)"`).FindAllStringSubmatch(pods, -1) {
 		for _, m := range c.machines {
 			conn, err := m.Net.DialContext(m.ctx, "tcp", net.JoinHostPort(found[1], "7007"))

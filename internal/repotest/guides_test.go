@@ -62,7 +62,7 @@ var guides = []guide{
 	{
 		page:     "docs/parts/scheduler.md",
 		standard: []string{"fmt"},
-		ours:     []string{"", "/raftstore", "/raftstore/table", "/scheduler", "/scheduler/loop"},
+		ours:     []string{"", "/cluster/glue", "/raftstore", "/raftstore/table", "/scheduler", "/scheduler/loop"},
 		given:    "store *raftstore.Store",
 	},
 	{

@@ -1,22 +1,10 @@
 // Package loop runs a scheduler as a control loop. The loop feeds watches of nodes and pods into a [scheduler.State]
 // and a [scheduler.Queue], and calls the user's functions to bind and evict pods.
 //
-// Only one loop may run for a set of nodes. Here the nodes and pods are tables of a raftstore, and the loop runs in
-// Store.Lead, which supplies held:
+// Only one loop may run for a set of nodes. For a table of a raftstore, call Schedule of package cluster/glue within
+// Store.Lead. It supplies the functions, and checks each decision in the transaction that stores it.
 //
-//	bind := func(ctx context.Context, to scheduler.Placement) error {
-//		_, err := pods.Update(ctx, to.Pod.String(), func(p *scheduler.Pod) error {
-//			if p.Node == "" { // Bind may be repeated
-//				p.Node, p.Share.Device = to.Node, to.Device
-//			}
-//			return nil
-//		}, raftstore.If(held.Fence()))
-//		return err
-//	}
-//	return loop.Run(ctx, loop.Config{Nodes: nodes.Watch, Pods: pods.Watch, Bind: bind})
-//
-// Set Config.Evict too, or the pods of a lost node stay bound to it. If the rows are of your own type instead of
-// [scheduler.Pod], Schedule of package cluster/glue supplies both functions.
+// For another store, call [Run]. Set Config.Evict too, or the pods of a lost node stay bound to it.
 package loop
 
 import (
