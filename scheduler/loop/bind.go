@@ -99,6 +99,12 @@ func (l *loop) releaseReservations(now time.Time) {
 // takeBatch takes as many ready pods from the queue as may be bound now, beside the calls that are under way.
 func (l *loop) takeBatch(now time.Time) (batch []scheduler.PodRef) {
 	unsettled := sync.OnceValue(l.listUnsettledGangs)
+	for gang := range l.heldMembers {
+		if !unsettled()[gang] {
+			l.resumeMembers(gang)
+		}
+	}
+
 	for len(batch) < l.cfg.Batch-l.calls {
 		ref, ok := l.queue.Next(now)
 		if !ok {
@@ -108,6 +114,10 @@ func (l *loop) takeBatch(now time.Time) (batch []scheduler.PodRef) {
 		// The other members may yet fail, and leave this one bound alone.
 		if gang := gangOf(l.seen[ref]); gang != "" && l.assumed[ref] == nil && unsettled()[gang] {
 			l.queue.Retry(ref, now)
+			if l.heldMembers[gang] == nil {
+				l.heldMembers[gang] = map[scheduler.PodRef]bool{}
+			}
+			l.heldMembers[gang][ref] = true
 			continue
 		}
 
@@ -115,6 +125,16 @@ func (l *loop) takeBatch(now time.Time) (batch []scheduler.PodRef) {
 	}
 
 	return batch
+}
+
+// resumeMembers ends the backoff of the members that have waited for their gang's call, or lower priorities would pass.
+func (l *loop) resumeMembers(gang string) {
+	for ref := range l.heldMembers[gang] {
+		if pod, found := l.seen[ref]; found && waitsForNode(&pod) && l.assumed[ref] == nil {
+			l.queue.Add(ref, pod.Priority, true)
+		}
+	}
+	delete(l.heldMembers, gang)
 }
 
 // listUnsettledGangs returns the gangs with a member whose binding by CommitBindings the watch has not confirmed. It

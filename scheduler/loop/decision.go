@@ -2,6 +2,7 @@ package loop
 
 import (
 	"fmt"
+	"math"
 	"slices"
 	"time"
 
@@ -60,7 +61,7 @@ var roomFilters = []scheduler.Filter{
 
 // mayBind reports whether a placement still holds. The caller holds mu.
 func (l *loop) mayBind(b Binding) bool {
-	v, isVictim := l.victims[b.Pod]
+	_, isVictim := l.victims[b.Pod]
 	switch {
 	case !b.assumption.isInDoubt:
 		return l.state.Fits(b.Pod)
@@ -71,11 +72,10 @@ func (l *loop) mayBind(b Binding) bool {
 	}
 
 	// Only a success can end the doubt. The pod may be there already, so it needs no more than its room.
-	state := l.state
-	if isVictim {
-		state = state.Fork()
-		_ = state.DeletePod(v.preemptor.String()) // which has reserved that room
-	}
+	state := l.state.Fork()
+	pod, _ := state.Pod(b.Pod)
+	pod.Priority = math.MaxInt32 // so no reservation counts: it came later, and waits for its victims
+	_ = state.SetPod(pod)        // a bound pod is accepted
 	lacksRoom := func(o scheduler.Objection) bool { return slices.Contains(roomFilters, o.Filter) }
 	return !slices.ContainsFunc(state.ExplainNode(b.Pod, b.Node), lacksRoom)
 }

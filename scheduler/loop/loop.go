@@ -71,9 +71,10 @@ type loop struct {
 	mu           sync.Mutex
 	synced       bool
 	queue        *scheduler.Queue
-	seen         map[scheduler.PodRef]scheduler.Pod // the last observed value of each pod without a node
-	assumed      map[scheduler.PodRef]*assumption   // placements that the Pods watch has not confirmed
-	unsettled    map[string]*bindCall               // the calls that have such placements, by their key in repeats
+	seen         map[scheduler.PodRef]scheduler.Pod   // the last observed value of each pod without a node
+	assumed      map[scheduler.PodRef]*assumption     // placements that the Pods watch has not confirmed
+	unsettled    map[string]*bindCall                 // the calls that have such placements, by their key in repeats
+	heldMembers  map[string]map[scheduler.PodRef]bool // by gang: the members that wait for such a call
 	repeats      agenda
 	disturbances uint64                                // counts the changes that can make an assumed pod unfit
 	evicting     map[scheduler.PodRef]*evictionAttempt // the latest call of Evict for each pod that has not moved
@@ -124,6 +125,7 @@ func newLoop(cfg Config) (*loop, error) {
 		awaitedAt:      make(chan time.Time, 1),
 		repeats:        agenda{nextFor: map[string]time.Time{}},
 		unsettled:      map[string]*bindCall{},
+		heldMembers:    map[string]map[scheduler.PodRef]bool{},
 		disruptions:    map[scheduler.PodRef]*disruption{},
 		waitingDrains:  map[string]scheduler.PodRef{},
 		unprovided:     map[string]scheduler.VolumeChoice{},
