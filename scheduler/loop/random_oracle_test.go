@@ -154,6 +154,13 @@ func (o *promiseOracle) noteFailedBinding(p *scheduler.Pod) {
 	if !m.without(m.podsWhere(isTerminating)...).meetsAffinity(p) {
 		delete(o.preemptions, p.Ref())
 	}
+
+	// Without a reservation, it overtakes lower priorities even if it comes back to the same node.
+	for i, earlier := range o.advances {
+		if earlier.Ref() == p.Ref() && o.last.nominated[p.Key()] == nil {
+			o.advances[i] = placedOn(earlier, "")
+		}
+	}
 }
 
 // checkPlacement checks the rules that other pods help to meet. Only placed pods may help, and no reservation. The
