@@ -9,15 +9,17 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/cause"
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/internal/volume"
+	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// mayReportPodsTx also admits a worker without a row. That one has joined after the backup, and so has just needed a
-// new token.
+// mayReportPodsTx also admits a worker that the store has never seen join. That one is newer than the backup, and so
+// has just needed a new token. It has a row without a status if that token, or an operator, has given it labels.
 func (l Ledger) mayReportPodsTx(tx *raftstore.Tx) bool {
-	_, err := tx.Get(schema.Nodes + l.Node)
-	return l.IsTrusted || errors.Is(err, raftstore.ErrNotFound) || l.isRowFromBackupTx(tx)
+	row, err := schema.Unchecked[state.NodeInfo](l.Store, schema.Nodes).GetTx(tx, l.Node)
+	isNew := errors.Is(err, raftstore.ErrNotFound) || err == nil && row.Value.Status.State == ""
+	return l.IsTrusted || isNew || l.isRowFromBackupTx(tx)
 }
 
 // adoptFiles puts a pod on the node, if the node's files are newer than those that the restored row leads to. The node
