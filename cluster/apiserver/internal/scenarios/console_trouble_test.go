@@ -11,6 +11,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/servertest"
 	"github.com/clusterparts/clusterparts/cluster/internal/browsertest"
 	"github.com/clusterparts/clusterparts/cluster/runner"
+	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
@@ -94,4 +95,35 @@ func TestConsoleInChromiumGivesTheServersReason(t *testing.T) {
 
 	c.Heal()
 	b.AwaitText("header", "ann", "Live")
+}
+
+func TestConsoleInChromiumDrainsNoTakenPod(t *testing.T) {
+	scale.Nightly(t)
+
+	cfg := consoleConfig(1)
+	cfg.Cluster.Node.Run = nil // the pods only have to be ready
+	b, c := browsertest.Start(t), servertest.Start(t, cfg)
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+
+	n := c.Node("n1")
+	_, err := n.Sets.Put(ctx, "default/rooms",
+		workload.Set{Pool: &workload.Pool{Buffer: 2}, Pod: workload.Pod{Image: "images/web:v1"}})
+	failOn(t, err)
+
+	taken, err := n.Sets.Take(ctx, "default/rooms", workload.TakeOptions{})
+	failOn(t, err)
+	protected, err := n.Sets.Take(ctx, "default/rooms", workload.TakeOptions{Protected: true})
+	failOn(t, err)
+	for _, name := range []string{taken.Name, protected.Name} {
+		c.Await(coreNS+"pods/"+name, "metadata.ownerReferences.0.kind", "Pool")
+	}
+
+	b.Call("Page.navigate", nil, "url", serveOnLoopback(c.As())+"/ui/#node/n1")
+	logInToConsole(b, c, "ann", "system:masters")
+	b.Click("[data-action=drain]")
+	b.Click("#confirm")
+
+	// The protected pod is not named, since a drain waits for it.
+	b.AwaitText("#outcome", "Nothing would replace "+taken.Key()+". Delete")
 }

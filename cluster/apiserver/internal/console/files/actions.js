@@ -68,13 +68,19 @@ const mustLeave = ({ metadata, status }) => !["Succeeded", "Failed"].includes(st
 
 async function listLeavingPods(node, signal) {
   const path = `api/v1/pods?${new URLSearchParams({ fieldSelector: `spec.nodeName=${node}` })}`;
-  return (await readAPI(path, { signal })).items.filter(mustLeave).map((pod) => pod.metadata);
+  return (await readAPI(path, { signal })).items.filter(mustLeave);
 }
 
-// refuseUnreplaced follows kubectl drain: a pod without a controller would not come back.
+// A pod that was taken from a pool shows the pool as its controller, but the pool does not bring it back.
+// A drain spares such a pod only if it is protected, or keeps its files.
+const isReplacer = ({ controller, apiVersion, kind }) => controller && !(apiVersion === "clusterparts.github.io/v1" && kind === "Pool");
+const isSpared = ({ status }) =>
+  status?.conditions?.some(({ type }) => ["clusterparts.github.io/Protected", "clusterparts.github.io/KeepsFiles"].includes(type));
+const isUnreplaced = (pod) => !pod.metadata.deletionTimestamp && !pod.metadata.ownerReferences?.some(isReplacer) && !isSpared(pod);
+
+// refuseUnreplaced follows the orchestrator's drain: such a pod would not come back.
 async function refuseUnreplaced(node, signal) {
-  const unreplaced = (await listLeavingPods(node, signal))
-    .filter((pod) => !pod.deletionTimestamp && !pod.ownerReferences?.some((owner) => owner.controller));
+  const unreplaced = (await listLeavingPods(node, signal)).filter(isUnreplaced).map((pod) => pod.metadata);
   const names = unreplaced.map(({ namespace, name }) => `${namespace}/${name}`).join(", ");
   if (names) throw new Error(`Nothing would replace ${names}. Delete such pods first, or drain in a terminal with -force.`);
 }
@@ -82,7 +88,7 @@ async function refuseUnreplaced(node, signal) {
 // evictPods leaves alone those that come later: they tolerate the cordon, and would be evicted for ever.
 async function evictPods(node, signal) {
   for (let first; ; await sleep(drainPause)) {
-    const present = await listLeavingPods(node, signal);
+    const present = (await listLeavingPods(node, signal)).map((pod) => pod.metadata);
     first ??= new Set(present.map((pod) => pod.uid));
     const left = present.filter((pod) => first.has(pod.uid)), refusals = [];
     if (!left.length) return;
