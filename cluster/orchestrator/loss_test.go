@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/scale"
@@ -165,6 +166,38 @@ func TestForgettingARunningWorkerLooksFirst(t *testing.T) {
 
 		for _, command := range []string{"forget", "drain", "uncordon"} {
 			b.fails(command+" w9", `node "w9": not found; "orchestrator status" lists`)
+		}
+	})
+}
+
+func TestStatusNamesTheNodesThatAreNotBackSinceARestore(t *testing.T) {
+	withDependentsOfWorkers(t, func(b commandBench) {
+		readRemarks := func() string {
+			r := newStatusReport()
+			if err := b.node.gatherNodes(b.t.Context(), r); err != nil {
+				b.t.Fatal(err)
+			}
+			return strings.Join(r.remarks, "\n")
+		}
+
+		// These rows are as a restore leaves them. A worker that runs no pods has no files to wait for.
+		for name, role := range map[string]string{
+			"old-gateway": `"worker": true`,
+			"old-server":  `"worker": false`,
+			"old-worker":  `"worker": true, "runsPods": true`,
+		} {
+			row := `{"name": "` + name + `", "status": {"state": "Lost", "cluster": "former", ` + role + `}}`
+			if _, err := b.node.Store.Put(b.t.Context(), schema.Nodes+name, []byte(row)); err != nil {
+				b.t.Fatal(err)
+			}
+		}
+		time.Sleep(time.Minute)
+		expectWords(b.t, readRemarks(), ": old-server, old-worker. ", "no saved pod", `"orchestrator forget NODE"`)
+
+		b.succeeds("forget old-server")
+		b.succeeds("forget old-worker")
+		if remarks := readRemarks(); remarks != "" {
+			b.t.Errorf("with all nodes back or forgotten, status says %q", remarks)
 		}
 	})
 }

@@ -86,6 +86,7 @@ func recoverServer(ctx context.Context, call *Call) error {
 	if len(recovered.Others) > 0 {
 		text += fmt.Sprintf(othersMustRejoin, strings.Join(recovered.Others, ", "), name)
 	}
+	text += fmt.Sprintf(nodesAreAwaited, name)
 
 	return call.printf("%s%s%s", describeDamage(recovered.Loss), describeExpiring(recovered.Expiring), text)
 }

@@ -23,6 +23,9 @@ const backupIsRestored = `Restored %[1]d keys from %[2]s.
 Run "%[3]s up" here, and then "%[3]s join" on the other servers.
 `
 
+const nodesAreAwaited = `No saved pod starts until each node is back or forgotten. "%s status" names those nodes.
+`
+
 const podsWillExpire = `These pods are deleted with their files at the times shown, unless they are extended before.
 An extension or a pause that this store had not recorded no longer counts.
 `
@@ -94,6 +97,7 @@ func restoreBackup(ctx context.Context, call *Call) error {
 	}
 
 	done := fmt.Sprintf(backupIsRestored, restored.Keys, restored.Time.Format(time.RFC3339), call.program.Name)
+	done += fmt.Sprintf(nodesAreAwaited, call.program.Name)
 	return call.printf("%s%s%s", describeLost(restored.Lost), describeExpiring(restored.Expiring), done)
 }
 

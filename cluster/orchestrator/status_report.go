@@ -252,6 +252,8 @@ func (n *Node) gatherNodes(ctx context.Context, r *statusReport) error {
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
 
+	var awaited []string
+	clusterID := n.Store.Stats().Cluster
 	serverAt := map[netip.AddrPort]string{}
 	for row, err := range n.Nodes.All(ctx) {
 		if err != nil {
@@ -273,10 +275,20 @@ func (n *Node) gatherNodes(ctx context.Context, r *statusReport) error {
 			serverAt[status.Addr] = node.Name
 		}
 
+		if isAwaited(status, clusterID) {
+			awaited = append(awaited, node.Name)
+		}
+
 		r.Nodes = append(r.Nodes, node)
 	}
 
+	r.addRemark("", n.program.describeAwaited(awaited))
 	return nil
+}
+
+// isAwaited reports whether a node's row is from before a restore, and the node may have files or saves that are newer.
+func isAwaited(s state.NodeStatus, clusterID string) bool {
+	return s.Cluster != "" && s.Cluster != clusterID && (s.RunsPods || !s.Worker)
 }
 
 // examineNode adds the node's problems to the report.

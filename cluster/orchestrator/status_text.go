@@ -134,6 +134,17 @@ func (p *program) describeBrokenImages(images registry.Redundancy) (text string)
 	return text
 }
 
+// describeAwaited returns "" unless some nodes have yet to rejoin after a restore.
+func (p *program) describeAwaited(nodes []string) string {
+	if len(nodes) == 0 {
+		return ""
+	}
+
+	return fmt.Sprintf("These nodes are not back since the restore or recovery: %s. They may have newer files, "+
+		`so no saved pod starts. Bring each back, or run "%s forget NODE" if it is gone for good.`,
+		strings.Join(nodes, ", "), p.Name)
+}
+
 // describeVote returns "" for a healthy voter, and if the view is unknown.
 func describeVote(q raftstore.Quorum, server string) string {
 	switch findVote(q, server) {
