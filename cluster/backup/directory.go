@@ -97,6 +97,9 @@ func stage(
 	if err == nil {
 		restored.Expiring, err = correctPods(ctx, store)
 	}
+	if err == nil {
+		err = holdBackSavedPods(ctx, store)
+	}
 
 	return restored, errors.Join(err, store.Close())
 }

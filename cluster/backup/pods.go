@@ -118,3 +118,20 @@ func noteFormerClusters(ctx context.Context, store *raftstore.Store) error {
 	_, err := store.Put(ctx, schema.FormerClusters, data)
 	return err
 }
+
+// holdBackSavedPods writes the mark that this server's registry takes back once it has entered its newer saves. The
+// registry's own mark would come too late for a pod that starts as soon as the server has joined.
+func holdBackSavedPods(ctx context.Context, store *raftstore.Store) error {
+	_, err := store.Update(ctx, func(tx *raftstore.Tx) error {
+		for range tx.Range(raftstore.Range{Prefix: schema.Registry, KeysOnly: true}) { // the cluster has a registry
+			tx.Put(schema.EnteringSaves+store.Stats().Name, nil)
+			break
+		}
+		return nil
+	})
+	if err != nil {
+		return fmt.Errorf("holding back the saved pods: %w", err)
+	}
+
+	return nil
+}

@@ -186,3 +186,27 @@ func TestRestoredSaveGoesOnceTheNewerFilesOfANodeAreSaved(t *testing.T) {
 		}
 	})
 }
+
+// A node without the addon stands for one whose registry is slower than its joining.
+func TestRestoreHoldsSavedPodsBackBeforeTheRegistryRuns(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newSiteOnDisk(t)
+		s.members["n1"].pushArchive("app:1", newPicture(1000))
+
+		var file bytes.Buffer
+		must(s.Node("n1").Store.Backup(t.Context(), &file))
+		check(s.Node("n1").Close())
+
+		cfg := s.members["n1"].config
+		cfg.Addons = nil
+		check(os.RemoveAll(filepath.Join(cfg.Dir, "store")))
+		must(backup.Restore(t.Context(), cfg, &file, backup.RestoreOptions{}))
+
+		bare := must(cluster.Open(cfg))
+		defer bare.Close()
+
+		if _, err := bare.Store.Get(t.Context(), schema.EnteringSaves+"n1"); err != nil {
+			t.Errorf("nothing holds back the saved pods: %v", err)
+		}
+	})
+}

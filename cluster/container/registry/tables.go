@@ -7,12 +7,13 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/table"
 )
 
 // keyPrefix has the version of the rows.
-const keyPrefix = "/registry.cluster.local/1/"
+const keyPrefix = schema.Registry + "1/"
 
 type tables struct {
 	blobs     *table.Table[blobRow]       // by digest

@@ -18,6 +18,8 @@ const (
 	FormerClusters = prefix + "restore/clusters"
 	// EnteringSaves has an empty key for each server whose registry is giving a restored store its newer saves.
 	EnteringSaves = prefix + "restore/saves/"
+	// Registry begins the rows of the registry of images.
+	Registry = "/registry.cluster.local/"
 )
 
 // JoinedNode is the part of a node's row that says which cluster the node has joined, and as what.
