@@ -378,7 +378,7 @@ func (l *loop) storeBindings(ctx context.Context, binds []Binding) error {
 	}
 
 	for _, b := range binds {
-		if err := l.provideVolumes(ctx, b.assumption); err != nil {
+		if err := l.provideVolumes(ctx, b); err != nil {
 			return fmt.Errorf("providing volumes: %w; for the pod, %w", err, clusterparts.ErrNotWritten)
 		}
 	}
@@ -389,17 +389,35 @@ func (l *loop) storeBindings(ctx context.Context, binds []Binding) error {
 	return l.cfg.Bind(ctx, binds[0].Placement)
 }
 
-func (l *loop) provideVolumes(ctx context.Context, a *assumption) error {
+func (l *loop) provideVolumes(ctx context.Context, b Binding) error {
+	a := b.assumption
 	if len(a.volumes) == 0 || a.isProvided {
 		return nil
 	}
-	err := l.cfg.Provide(ctx, a.volumes)
 
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if !errors.Is(err, clusterparts.ErrNotWritten) {
-		a.offeredAt = time.Now()
+	if b.isSettled() || a.hasChanged { // another claim may have its volumes by now
+		return outdatedError("pod", b.Pod.String())
 	}
+
+	l.countOffers(a.volumes, 1)
+	l.mu.Unlock()
+	err := l.cfg.Provide(ctx, a.volumes)
+	l.mu.Lock()
+
+	if errors.Is(err, clusterparts.ErrNotWritten) {
+		l.countOffers(a.volumes, -1)
+		return err
+	}
+
+	a.offeredAt = time.Now()
+	l.wg.Go(func() {
+		retry.Sleep(ctx, l.cfg.ConfirmWithin)
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		l.countOffers(a.volumes, -1)
+	})
 	if err != nil {
 		return err
 	}
@@ -409,6 +427,33 @@ func (l *loop) provideVolumes(ctx context.Context, a *assumption) error {
 		delete(l.unprovided, c.Claim)
 	}
 	return nil
+}
+
+// volumeOffer counts the calls of Provide that may have bound a volume to a claim.
+type volumeOffer struct {
+	claim string
+	calls int
+}
+
+// countOffers adds a call of Provide (delta 1) or removes it (delta -1). The State alone would free the volumes when
+// their pod leaves, although the call may yet bind them. The caller holds mu.
+func (l *loop) countOffers(choices []scheduler.VolumeChoice, delta int) {
+	for _, c := range choices {
+		l.offers[c.Volume] = volumeOffer{c.Claim, l.offers[c.Volume].calls + delta}
+		if l.offers[c.Volume].calls == 0 {
+			delete(l.offers, c.Volume)
+		}
+		if v, found := l.volumes[c.Volume]; found && v.Claim == "" {
+			_ = l.storeVolume(v) // this value has been accepted before
+			l.wakeScheduler()
+		}
+	}
+}
+
+// storeVolume sets a volume in the State, reserved for the claim that it is offered to. The caller holds mu.
+func (l *loop) storeVolume(v scheduler.Volume) error {
+	v.Claim = cmp.Or(v.Claim, l.offers[v.Name].claim)
+	return l.state.SetVolume(v)
 }
 
 // storageKey names a claim or a volume. One field is set.

@@ -133,3 +133,53 @@ func TestProvidedVolumeOutlastsAFailedCall(t *testing.T) {
 		})
 	}
 }
+
+// The call for a deleted pod may bind its volume until ConfirmWithin after its end. This one never does.
+func TestOfferedVolumeOutlastsItsPod(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var (
+			volumes watch.Set[scheduler.Volume]
+			claims  watch.Set[scheduler.Claim]
+			classes watch.Set[scheduler.StorageClass]
+		)
+		classes.Put("local", scheduler.StorageClass{Name: "local", Late: true}, 0)
+		volumes.Put("v", scheduler.Volume{Name: "v", Class: "local"}, 0)
+		for _, name := range []string{"a", "b"} {
+			claims.Put("d/"+name, scheduler.Claim{Namespace: "d", Name: name, Class: "local"}, 0)
+		}
+		volumes.Sync(0)
+		claims.Sync(0)
+		classes.Sync(0)
+
+		c := &gangCluster{}
+		c.putNode("n1", 4)
+		c.markSynced()
+
+		cfg := c.config()
+		cfg.Volumes, cfg.Claims, cfg.StorageClasses = volumes.Watch, claims.Watch, classes.Watch
+		cfg.ConfirmWithin = 10 * time.Second
+		cfg.Provide = func(_ context.Context, choices []scheduler.VolumeChoice) error {
+			if choices[0].Claim == "d/b" {
+				return nil
+			}
+			time.Sleep(time.Minute)
+			return context.DeadlineExceeded
+		}
+
+		runLoop(t, cfg, func() {
+			c.put(scheduler.Pod{Name: "a", Claims: []string{"a"}}, 1)
+			advanceTime(time.Second)
+			c.pods.Delete("d/a", 0)
+			c.put(scheduler.Pod{Name: "b", Claims: []string{"b"}}, 1)
+			advanceTime(time.Minute + 5*time.Second)
+			if c.nodeOf("b") != "" {
+				t.Error("b has got the volume that was offered to a")
+			}
+
+			advanceTime(time.Minute)
+			if c.nodeOf("b") == "" {
+				t.Error("the volume stays reserved")
+			}
+		})
+	})
+}

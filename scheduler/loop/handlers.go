@@ -69,11 +69,22 @@ func (l *loop) onVolumeSet(v scheduler.Volume) error {
 	if v.Claim != "" {
 		defer l.settleStorage(storageKey{volume: v.Name})
 	}
-	return l.state.SetVolume(v)
+
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if err := l.storeVolume(v); err != nil {
+		return err
+	}
+	l.volumes[v.Name] = v
+	return nil
 }
 
 func (l *loop) onVolumeDeleted(name string) error {
 	defer l.settleStorage(storageKey{volume: name})
+
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	delete(l.volumes, name)
 	return l.state.DeleteVolume(name)
 }
 

@@ -92,7 +92,9 @@ type loop struct {
 	waitingDrains  map[string]scheduler.PodRef      // by node: the first pod that waits for a budget
 	budgetExpiries agenda                           // of the budgets with a charge that expires
 
-	unseenStorage map[storageKey]bool // planned, but not yet bound in its watch
+	unseenStorage map[storageKey]bool         // planned, but not yet bound in its watch
+	volumes       map[string]scheduler.Volume // by name: the last valid value in the watch
+	offers        map[string]volumeOffer      // by volume: calls that are under way, or have ended within ConfirmWithin
 }
 
 func newLoop(cfg Config) (*loop, error) {
@@ -145,6 +147,8 @@ func newLoop(cfg Config) (*loop, error) {
 		names:          newSchedulerNames(cfg.SchedulerNames, state.Profiles(), cfg.Logger),
 
 		unseenStorage: map[storageKey]bool{},
+		volumes:       map[string]scheduler.Volume{},
+		offers:        map[string]volumeOffer{},
 	}, nil
 }
 
