@@ -197,7 +197,10 @@ func (s *State) commitPlacement(b Placement, plan *Plan) error {
 		return err
 	}
 
-	if s.eng.ExceededQuotaFor(p) != "" || !s.eng.FitsPlacement(p, n, b.Device) {
+	standIn, release := s.standInFor(plan, p)
+	fits := s.eng.FitsPlacement(standIn, n, b.Device)
+	release()
+	if !fits || s.eng.ExceededQuotaFor(p) != "" {
 		return ErrNoRoom
 	}
 
@@ -319,7 +322,7 @@ func (s *State) commitPreemptions(plan *Plan, from, to planProgress) planProgres
 }
 
 // unbindIncompleteGangs reverses Commit's bindings for gangs that ended up below their minimum, because placements were
-// dropped or the gang has changed.
+// dropped or the gang has changed. It does the same if a lead has ended up without its partner.
 func (s *State) unbindIncompleteGangs(plan *Plan, dropped []Dropped) []Dropped {
 	out := map[PodRef]bool{}
 	for _, d := range dropped {
@@ -327,6 +330,12 @@ func (s *State) unbindIncompleteGangs(plan *Plan, dropped []Dropped) []Dropped {
 	}
 
 	incomplete := map[string]bool{}
+	for _, b := range plan.Bind {
+		if !out[b.Pod] && s.lacksPartner(plan, b) {
+			incomplete[gangKeyOf(s.lookupPod(b.Pod))] = true
+		}
+	}
+
 	for _, b := range plan.Bind {
 		if p := s.lookupPod(b.Pod); p != nil && !out[b.Pod] && gangKeyOf(p) != "" {
 			key := gangKeyOf(p)

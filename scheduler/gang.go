@@ -234,6 +234,7 @@ func (s *sharedState) canPlaceGang(key string, now int64, opts PlanOptions) bool
 	defer s.rollbackTo(s.savepoint())
 
 	trial := Plan{Unplaced: map[PodRef]Diagnosis{}, now: now, startedGangs: map[string]bool{}}
+	trial.leads = map[PodRef]engine.Template{}
 	return s.explainShortGang(key) == "" &&
 		s.placeGang(&trial, s.gangs[key], s.orderMembers(s.pendingMembers(key)), opts)
 }

@@ -20,6 +20,7 @@ type gangAttempt struct {
 
 	anchor      *engine.Pod    // a member that others must be near to, or nil
 	anchorNodes []*engine.Node // it must find free room on one of these
+	anchorLeads bool           // it needs one of those others in turn, so its affinity is checked last
 
 	Plan
 	reserved map[Placement]bool // the reservations that were usable
@@ -32,6 +33,9 @@ func (a *gangAttempt) begin(plan *Plan) {
 	a.Plan = Plan{Unplaced: map[PodRef]Diagnosis{}, now: plan.now, reservedVolumes: plan.reservedVolumes}
 	a.startedGangs = plan.startedGangs
 	a.reserved, a.waiting = map[Placement]bool{}, nil
+	if a.anchorLeads {
+		a.leads = map[PodRef]engine.Template{podRefOf(a.anchor): a.anchor.Template}
+	}
 }
 
 // addTo adds the attempt's decisions to the plan.
@@ -39,6 +43,7 @@ func (a *gangAttempt) addTo(plan *Plan) {
 	plan.Bind, plan.Volumes = append(plan.Bind, a.Bind...), append(plan.Volumes, a.Volumes...)
 	plan.Nominate, plan.Release = append(plan.Nominate, a.Nominate...), append(plan.Release, a.Release...)
 	plan.Evict = append(plan.Evict, a.Evict...)
+	maps.Copy(plan.leads, a.leads)
 	maps.Copy(plan.Unplaced, a.Unplaced)
 	if len(a.Bind) > 0 {
 		plan.startedGangs[gangKeyOf(a.todo[0])] = true
@@ -60,8 +65,15 @@ func (s *sharedState) placeAtLeast(plan *Plan, a gangAttempt) bool {
 	// The member that a failed one must be near to has chosen its domain without regard to the others.
 	failed := a.failed[0]
 	anchor, label := engine.FindAnchor(failed, a.todo)
-	if label == "" || slices.Contains(a.failed, anchor) {
+	if label == "" {
 		return false
+	}
+	if slices.Contains(a.failed, anchor) {
+		if !engine.NeedsMember(anchor, a.failed) {
+			return false
+		}
+		// The affinities form a cycle. It takes only free room, since no reservation of its first member is usable.
+		a.anchorLeads, a.mayWait, a.opts = true, false, PlanOptions{}
 	}
 
 	nodes := a.nodes
@@ -86,7 +98,8 @@ func (s *sharedState) tryAttempt(plan *Plan, a *gangAttempt) bool {
 
 	// A member may have preempted another one.
 	minPods := max(a.minPods, s.missingMembers(s.gangs[gangKeyOf(a.todo[0])]))
-	if len(a.Bind)+len(a.waiting) < minPods || slices.Contains(a.failed, a.anchor) {
+	isAlone := slices.ContainsFunc(a.Bind, func(b Placement) bool { return s.lacksPartner(&a.Plan, b) })
+	if len(a.Bind)+len(a.waiting) < minPods || slices.Contains(a.failed, a.anchor) || isAlone {
 		s.rollbackTo(savepoint)
 		return false
 	}
@@ -109,6 +122,30 @@ func (s *sharedState) tryAttempt(plan *Plan, a *gangAttempt) bool {
 	}
 	a.addTo(plan)
 	return true
+}
+
+// standInFor returns the pod to filter nodes with: p, or for a lead of the plan a copy without its required affinity
+// and its reservation. Call release before any other change, and lacksPartner once the lead's gang is placed.
+func (s *sharedState) standInFor(plan *Plan, p *engine.Pod) (standIn *engine.Pod, release func()) {
+	if plan.leads[podRefOf(p)] != p.Template { // a lead that has changed since the plan gets no exception
+		return p, func() {}
+	}
+
+	savepoint, v := s.savepoint(), exportPod(p)
+	s.clearNominations(p, false)
+	v.PodAffinity = nil
+	tmpl := s.internTemplate(&v)
+	s.eng.RetainTemplate(tmpl)
+	return &engine.Pod{Template: tmpl, Name: p.Name}, func() {
+		s.rollbackTo(savepoint)
+		s.eng.ReleaseTemplate(tmpl)
+	}
+}
+
+// lacksPartner reports whether a placement is that of a lead whose affinity the later members have not met.
+func (s *sharedState) lacksPartner(plan *Plan, b Placement) bool {
+	_, isLead := plan.leads[b.Pod]
+	return isLead && !s.eng.MeetsAffinity(s.lookupPod(b.Pod).Template, s.eng.Node(b.Node))
 }
 
 // planMembers plans each member beside the earlier ones, and assumes that those which wait for victims have started.

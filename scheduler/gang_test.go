@@ -298,6 +298,8 @@ func TestGangWithAffinityAmongMembers(t *testing.T) {
 		"to a leader":      {map[string]string{"worker": "leader"}, 1, ""},
 		"to each other":    {map[string]string{"worker": "worker"}, 1, ""},
 		"in a chain":       {map[string]string{"worker": "helper", "helper": "leader"}, 1, ""},
+		"in a cycle":       {map[string]string{"worker": "leader", "leader": "worker"}, 1, ""},
+		"in a long cycle":  {map[string]string{"worker": "helper", "helper": "leader", "leader": "worker"}, 1, ""},
 		"a huge leader":    {map[string]string{"worker": "leader"}, 5, "(d/leader-0: 0/14 nodes: 14 too small in cpu)"},
 		"a missing leader": {map[string]string{"helper": "absent"}, 1, "no pod to be near to by rack"},
 	} {
@@ -323,6 +325,49 @@ func TestGangWithAffinityAmongMembers(t *testing.T) {
 			if (len(plan.Bind) == 5) != (c.why == "") || len(plan.Evict) > 0 || !strings.Contains(why, c.why) {
 				t.Errorf("%s, Preempt %q: it binds %v and evicts %v: %s", name, mode, plan.Bind, plan.Evict, why)
 			}
+
+			dropped, err := s.Fork().Commit(plan) // a fork checks each placement again
+			must(t, err)
+			_, err = s.Commit(plan)
+			must(t, err)
+			for _, b := range plan.Bind {
+				if len(dropped) > 0 || !s.Fits(b.Pod) {
+					t.Errorf("%s, Preempt %q: %v does not fit, or Commit drops %v", name, mode, b, dropped)
+				}
+			}
+		}
+	}
+}
+
+// Either member would make up the minimum, but neither may be bound without the other.
+func TestMembersThatNeedEachOtherStartTogether(t *testing.T) {
+	for name, c := range map[string]struct {
+		cpu     int64  // of each member; a node has 4
+		deleted string // between Plan and Commit
+		bound   int
+	}{
+		"room for both": {2, "", 2},
+		"room for one":  {3, "", 0},
+		"a is deleted":  {2, "d/a", 0},
+		"b is deleted":  {2, "d/b", 0},
+	} {
+		s := newTestState(t)
+		addRacks(t, s)
+		must(t, s.SetGang(Gang{Namespace: "d", Name: "g", Min: 1}))
+		for own, other := range map[string]string{"a": "b", "b": "a"} {
+			near := PodTerm{Selector: mustParseSelector(t, "app="+other), TopologyKey: clusterparts.LabelHostname}
+			must(t, s.SetPod(Pod{
+				Namespace: "d", Name: own, Gang: "g", Labels: clusterparts.Labels{"app": own},
+				Requests: Resources{"cpu": c.cpu}, PodAffinity: []PodTerm{near},
+			}))
+		}
+
+		plan := s.Plan(nil, PlanOptions{})
+		must(t, s.DeletePod(c.deleted))
+		dropped, err := s.Commit(plan)
+		must(t, err)
+		if len(plan.Bind)-len(dropped) != c.bound {
+			t.Errorf("%s: the plan binds %v, and Commit drops %v", name, plan.Bind, dropped)
 		}
 	}
 }

@@ -45,9 +45,10 @@ type Plan struct {
 	id    uint64
 	now   int64
 
-	reservedVolumes map[PodRef][]VolumeChoice // what the preemptors held when a pod's volumes were chosen
-	startedGangs    map[string]bool           // the gangs with a member in Bind
-	progress        map[PodRef]planProgress   // when each pod was placed, unless nothing was preempted before
+	reservedVolumes map[PodRef][]VolumeChoice  // what the preemptors held when a pod's volumes were chosen
+	startedGangs    map[string]bool            // the gangs with a member in Bind
+	progress        map[PodRef]planProgress    // when each pod was placed, unless nothing was preempted before
+	leads           map[PodRef]engine.Template // the members that are placed before the partners of their affinity
 }
 
 // planProgress is a length of Plan.Evict and one of Plan.Nominate.
@@ -68,7 +69,7 @@ func (s *State) Plan(pods []PodRef, opts PlanOptions) Plan {
 	s.lastPlanID++
 	plan := Plan{Version: s.changeCount, Unplaced: map[PodRef]Diagnosis{}, state: s, id: s.lastPlanID}
 	plan.reservedVolumes, plan.progress = map[PodRef][]VolumeChoice{}, map[PodRef]planProgress{}
-	plan.startedGangs = map[string]bool{}
+	plan.startedGangs, plan.leads = map[string]bool{}, map[PodRef]engine.Template{}
 	if opts.Preempt != PreemptLower && opts.Preempt != PreemptWithinBudget {
 		opts.Preempt = ""
 	}
@@ -116,7 +117,9 @@ func (s *sharedState) planPod(plan *Plan, p *engine.Pod, nodes []*engine.Node, o
 	volumes, volumeHolder := s.findReservedVolumes(p)
 	savepoint := s.savepoint()
 	s.assumeVolumes(volumes)
-	n, device, domainHolder := s.selectNode(p, nodes)
+	standIn, release := s.standInFor(plan, p)
+	n, device, domainHolder := s.selectNode(standIn, nodes)
+	release()
 	s.rollbackTo(savepoint)
 
 	if n != nil {

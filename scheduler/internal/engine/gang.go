@@ -72,6 +72,23 @@ func FindAnchor(p *Pod, members []*Pod) (anchor *Pod, topologyKey string) {
 	return p, topologyKey
 }
 
+// NeedsMember reports whether one of the members meets the required affinity of p, and p itself does not.
+func NeedsMember(p *Pod, members []*Pod) bool {
+	return slices.ContainsFunc(p.Spec.constraints, func(c podConstraint) bool {
+		meets := func(o *Pod) bool { return slices.Contains(o.Labels.counters, c.counter) }
+		return c.kind == requiredAffinity && !meets(p) && slices.ContainsFunc(members, meets)
+	})
+}
+
+// MeetsAffinity reports whether a known node meets the required affinity of a template.
+func (e *Engine) MeetsAffinity(tmpl Template, n *Node) bool {
+	c := e.topologyStateFor(tmpl)
+	return !slices.ContainsFunc(c.counts, func(r domainCounts) bool {
+		_, ok := r.checkDomain(c, n.domains[r.topology])
+		return r.kind == requiredAffinity && !ok
+	})
+}
+
 // CountFeasibleNodes returns a sort key for each spec of the pods: its number of feasible nodes, plus one. With a
 // single spec, or too many, nothing is counted and all keys are 0.
 func (e *Engine) CountFeasibleNodes(pods []*Pod) map[*Spec]int {
