@@ -87,7 +87,7 @@ type ownRow struct {
 // are only a part of some Stats.
 var notValues = strings.Fields(`clusterparts.Event dns.View raftstore.Guest service.Allocator
 	service.Allocation service.LoadBalancers netpolicy.Matrix netpolicy.Flows raftstore.DiscoveryStatus loop.Eviction
-	raftstore.Histogram proxy.Transport shards.Member shards.Owner`)
+	raftstore.Histogram raftstore.Index proxy.Transport shards.Member shards.Owner`)
 
 type storedType struct {
 	reflect.Type
