@@ -230,7 +230,7 @@ func (x *Index) reload(t *Tx) bool {
 		return false
 	}
 
-	// Terms is the costly step. A key that was has not been written since the index's revision is indexed already.
+	// Terms is the costly step. A key that has not been written since the index's revision is indexed already.
 	isCurrent := make(map[string]bool, len(stored))
 	for _, kv := range stored {
 		isCurrent[kv.Key] = x.host == t.host && kv.Mod <= x.revision && x.revision <= t.Revision()

@@ -21,7 +21,8 @@ func IsFurtherRange(p netip.Prefix) bool { return p.IsValid() && p == p.Masked()
 // the closest ones joined with the addresses between them, and isExact is then false. limit must be at least 2, for the
 // two families.
 func Cover(ranges []netip.Prefix, limit int) (cover []netip.Prefix, isExact bool) {
-	for _, next := range slices.SortedFunc(slices.Values(ranges), compareRanges) {
+	// This order puts a range before those that it contains.
+	for _, next := range slices.SortedFunc(slices.Values(ranges), netip.Prefix.Compare) {
 		cover = appendRange(cover, next)
 	}
 
@@ -31,14 +32,6 @@ func Cover(ranges []netip.Prefix, limit int) (cover []netip.Prefix, isExact bool
 	}
 
 	return cover, isExact
-}
-
-// compareRanges puts a range before those that it contains.
-func compareRanges(a, b netip.Prefix) int {
-	if order := a.Addr().Compare(b.Addr()); order != 0 {
-		return order
-	}
-	return a.Bits() - b.Bits()
 }
 
 // appendRange leaves out a range that is covered already, and joins the two halves of a range.
