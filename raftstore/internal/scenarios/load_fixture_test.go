@@ -9,6 +9,7 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"testing"
 	"time"
 
 	"github.com/clusterparts/clusterparts"
@@ -92,7 +93,18 @@ func (c narrowConn) Write(b []byte) (written int, err error) {
 }
 
 // bufferedNetwork dials connections that take 8 MiB before a write blocks.
-type bufferedNetwork struct{ clusterparts.Network }
+type bufferedNetwork struct {
+	clusterparts.Network
+	drains *sync.WaitGroup
+}
+
+// newBufferedNetwork makes the test wait for the last chunk of each connection. A bubble's clock stops when the test
+// ends, so a chunk that is still in a pipe would never leave it.
+func newBufferedNetwork(t *testing.T, n clusterparts.Network) bufferedNetwork {
+	drains := new(sync.WaitGroup)
+	t.Cleanup(drains.Wait)
+	return bufferedNetwork{n, drains}
+}
 
 func (n bufferedNetwork) DialContext(ctx context.Context, network, address string) (net.Conn, error) {
 	c, err := n.Network.DialContext(ctx, network, address)
@@ -102,7 +114,7 @@ func (n bufferedNetwork) DialContext(ctx context.Context, network, address strin
 
 	closed, cancel := context.WithCancel(context.Background())
 	b := bufferedConn{c, make(chan []byte, 8<<20/pipeChunk), closed.Done(), cancel}
-	go b.drain()
+	n.drains.Go(b.drain)
 	return b, nil
 }
 

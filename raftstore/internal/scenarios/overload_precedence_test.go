@@ -148,7 +148,7 @@ func TestBuffersOfANarrowLinkCostNoLock(t *testing.T) {
 	inOverloadLab(t, "client", func(l *overloadLab) {
 		link := l.linkOf(l.client)
 		link.up.rate.Store(1 << 20)
-		c := l.connect("buffered", bufferedNetwork{link}, l.follower)
+		c := l.connect("buffered", newBufferedNetwork(l.T, link), l.follower)
 
 		held, err := c.Lock(l.Context(), "held")
 		l.check(err)
