@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -47,18 +48,22 @@ func (s *Server) interceptRequest(
 		return response, s.finishRequest(ctx, err)
 	}
 
+	// The store sheds by this deadline, also if the client has set none. A write that it did not shed would time out,
+	// and leave its client in doubt whether it was applied.
+	limited, cancel := context.WithTimeout(ctx, s.cfg.RequestTimeout)
+	defer cancel()
+
 	size := int64(bulkSize(request))
 	if size > 0 {
 		held := s.bulkBytes.Add(size)
-		defer s.bulkBytes.Add(-size)
-
 		if held > maxBulkBytes {
+			s.bulkBytes.Add(-size)
+			proto.Reset(request.(proto.Message)) // gRPC would keep the values alive during the pause
+			pauseBeforeRejecting(limited)
 			return nil, s.finishRequest(ctx, raftstore.ErrOverloaded)
 		}
+		defer s.bulkBytes.Add(-size)
 	}
-
-	limited, cancel := context.WithTimeout(ctx, s.cfg.RequestTimeout)
-	defer cancel()
 
 	response, err := handle(limited, request)
 	return response, s.finishRequest(ctx, err)
@@ -67,6 +72,16 @@ func (s *Server) interceptRequest(
 // maxBulkBytes bounds the large writes in progress. gRPC reads a request before it asks the server, so a write that
 // waits for the store waits in this process, and not at its caller.
 const maxBulkBytes = 128 << 20
+
+// pauseBeforeRejecting keeps a client that retries at once from spinning. It leaves half of the time until ctx's
+// deadline, so that the error reaches the client.
+func pauseBeforeRejecting(ctx context.Context) {
+	deadline, _ := ctx.Deadline()
+	select {
+	case <-time.After(min(100*time.Millisecond, time.Until(deadline)/2)):
+	case <-ctx.Done():
+	}
+}
 
 // bulkSize returns the size of a large write, and 0 for any other request. Small writes and locks must get through.
 func bulkSize(request any) int {
