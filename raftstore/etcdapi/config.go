@@ -70,8 +70,9 @@ type Config struct {
 	// MaxTxnOps limits the comparisons, and the operations of each branch, of a transaction. 1 to 4,096; default 128,
 	// as in etcd.
 	MaxTxnOps int
-	// RequestTimeout limits a request that is not a stream, whatever deadline its client has set. At least 10 ms;
-	// default 7 s, as in etcd.
+	// RequestTimeout limits a request that is not a stream, whatever deadline its client has set. An overloaded
+	// store sheds writes that could not finish within it, also those without a deadline. At least 10 ms; default 7 s,
+	// as in etcd.
 	RequestTimeout time.Duration
 	// ProgressInterval is the time between the notifications of an idle watch with progress_notify. At least 100 ms;
 	// default 10 min, as in etcd.

@@ -42,8 +42,8 @@
 //   - A comparison with an unknown target or result is refused, where etcd ignores it. In a transaction, a negative
 //     revision reads the current revision, as it does outside. Compacting at revision 0 is refused on a new store too.
 //   - Under overload, a write that could not finish before its deadline, or within [Config.RequestTimeout], fails with
-//     ResourceExhausted, "too many requests". So does a large write while 128 MiB of others are in progress. Neither
-//     was applied.
+//     ResourceExhausted, "too many requests". So does a large write while 128 MiB of others are in progress. Both also
+//     happen to a write without a deadline. The write was not applied, and it is safe to retry immediately.
 //   - A transaction that has only comparisons needs a leader.
 //   - RangeStream with a sort target and no order sorts the whole range, and sends one message. etcd sorts each part,
 //     and skips keys.

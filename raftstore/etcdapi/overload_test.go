@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/raftstore/etcdapi"
 )
 
 func TestWritesInProgressAreBounded(t *testing.T) {
@@ -38,6 +39,52 @@ func TestWritesInProgressAreBounded(t *testing.T) {
 		}
 		l.SlowDisk("n0", 0)
 		calls.Wait()
+	})
+}
+
+// The disk takes about 60 of these puts a second, so 120 of them fit RequestTimeout and 600 do not.
+func TestRequestTimeoutIsTheDeadlineOfACallWithoutOne(t *testing.T) {
+	inLab(t, 1, func(l *lab) {
+		l.SlowDisk("n0", 5*time.Millisecond)
+		l.ThrottleDisk("n0", 256<<10)
+		c, value := l.dial(l.serve("n0", etcdapi.Config{RequestTimeout: 4 * time.Second}), nil), make([]byte, 4<<10)
+
+		burst := func(puts int) map[codes.Code]int {
+			var mu sync.Mutex
+			var calls sync.WaitGroup
+			outcomes := map[codes.Code]int{}
+			for i := range puts {
+				calls.Go(func() {
+					request := &pb.PutRequest{Key: fmt.Appendf(nil, "%d/%d", puts, i), Value: value}
+					_, err := c.Put(context.Background(), request)
+					mu.Lock()
+					defer mu.Unlock()
+					outcomes[status.Code(err)]++
+				})
+			}
+			calls.Wait()
+			return outcomes
+		}
+
+		if outcomes := burst(120); outcomes[codes.OK] != 120 {
+			l.Errorf("a burst that fits ended with %v", outcomes)
+		}
+
+		began := time.Now()
+		outcomes := burst(600)
+		if took := time.Since(began); took > 5*time.Second {
+			l.Errorf("the calls took %v", took)
+		}
+
+		ok, shed := outcomes[codes.OK], outcomes[codes.ResourceExhausted]
+		if ok < 4*60*7/10 || ok+shed < 600*9/10 {
+			l.Errorf("a burst that does not fit ended with %v", outcomes)
+		}
+
+		stored := must(c.Range(l.ctx, &pb.RangeRequest{Key: []byte("600/"), RangeEnd: []byte("6000"), CountOnly: true}))
+		if int(stored.Count) > 600-shed {
+			l.Errorf("%d of 600 puts were applied, although %d were shed", stored.Count, shed)
+		}
 	})
 }
 
