@@ -51,11 +51,14 @@ func TestBridgedUplinkIsNoBypass(t *testing.T) {
 
 	e := openEnforcer(t, Config{NetNS: s.router.Path(), PodLinks: []string{"veth*"}, AllowDHCP: true})
 	s.must(e.Apply(t.Context(), mustNew(t, ipv4Pods(1), isolateDB(t))))
+
+	s.must(e.owner.Lock(t.Context())) // each late event of a link makes the Enforcer write the sets again
 	for _, set := range e.local.links.sets {
 		if len(set.Elements) > 0 {
 			t.Errorf("DHCP is open on a bridge that nobody has named: %s", set.Name)
 		}
 	}
+	e.owner.Unlock()
 
 	s.pod(2).Addr("node1", "10.0.0.16/28")
 	expectLinkError(t, e.WaitRevision(t.Context(), 0), guideBridge, "bridge-nf-call-iptables")
