@@ -133,6 +133,36 @@ func TestASenderThatLagsFindsTheNewOwner(t *testing.T) {
 	}
 }
 
+// The owner has had no request for a while, and its function returns at once.
+func TestAnIdleOwnerStaysUntilTheSendersKnowOfItsStop(t *testing.T) {
+	for keepFor, want := range map[time.Duration]int{0: http.StatusOK, time.Minute: http.StatusServiceUnavailable} {
+		t.Run(fmt.Sprint("KeepFor ", keepFor), func(t *testing.T) {
+			inLab(t, 1, func(l *lab) {
+				f := serving(func(http.ResponseWriter, *http.Request) {})
+				a := l.startProcess("a", processSettings{member: shards.Member{KeepFor: keepFor}}, f)
+				l.settle(a)
+				l.settle(a, l.startProcess("b", processSettings{}, f))
+
+				front := l.startProcess("front", processSettings{isRouter: true}, nil)
+				for _, name := range append(l.Names(), "a") {
+					l.Delay(name, "front", 50*time.Millisecond)
+				}
+				if status, text := post(l.browser(1), front.url, nil); status != http.StatusOK {
+					l.Fatalf("before the stop: %d %s", status, text)
+				}
+				time.Sleep(time.Second)
+
+				a.stop()
+				time.Sleep(25 * time.Millisecond)
+				if status, text := post(l.browser(1), front.url, nil); status != want {
+					l.Errorf("during the stop: %d %s", status, text)
+				}
+				l.check(a.shutDown())
+			})
+		})
+	}
+}
+
 func TestAForwardedStreamHoldsUpNoShutdown(t *testing.T) {
 	inLab(t, 1, func(l *lab) {
 		l.settle(l.startProcess("a", processSettings{}, serving(func(w http.ResponseWriter, r *http.Request) {

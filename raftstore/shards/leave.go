@@ -33,7 +33,10 @@ func (r *registration) leave(ended context.Context) {
 	ctx = retry.HideDeadline(ctx)
 
 	err := r.announceLeaving(ctx)
-	if err == nil && r.hasRunningFunction() {
+	if r.member.Addr != "" { // the quiet before the announcement shows nothing about what the senders know
+		r.transit.restartQuietPeriod()
+	}
+	if err == nil {
 		r.adoptLastClaims(ctx, ended)
 	}
 
@@ -58,7 +61,7 @@ func (r *registration) leave(ended context.Context) {
 }
 
 // adoptLastClaims gives ended tenures to the shards that were claimed just before the stop, so that they do not wait
-// for the slowest function. No claim succeeds once the member is leaving.
+// for the slowest function, or for the quiet period. No claim succeeds once the member is leaving.
 func (r *registration) adoptLastClaims(ctx, ended context.Context) {
 	isLeaving := func() bool {
 		member := r.view.Load().members[r.member.Name]
@@ -110,26 +113,28 @@ func (r *registration) keepShards(ctx context.Context) error {
 // transit has the requests that a stopping member must not leave behind: those that wait for an owner, and those that
 // others have forwarded to it, until they are served here or the next owner responds. It is safe for concurrent use.
 type transit struct {
-	requests    atomic.Int64
-	lastArrival atomic.Pointer[time.Time] // of a forwarded request
+	requests   atomic.Int64
+	quietSince atomic.Pointer[time.Time] // the last forwarded request, or the announcement of a stop
 }
 
 // quietPeriod without a forwarded request shows that the others know of a stop. A request that meets the closing of
 // its connection has an unknown outcome, so they must not send any more.
 const quietPeriod = 100 * time.Millisecond
 
+func (t *transit) restartQuietPeriod() { t.quietSince.Store(new(time.Now())) }
+
 func (t *transit) isQuiet() bool {
-	last := t.lastArrival.Load()
-	return t.requests.Load() == 0 && (last == nil || time.Since(*last) >= quietPeriod)
+	since := t.quietSince.Load()
+	return t.requests.Load() == 0 && (since == nil || time.Since(*since) >= quietPeriod)
 }
 
 // passRequestsOn keeps the member, and so its store and its server, until the requests in transit have reached the new
-// owners. Without another member, or with KeepFor, there are none to wait for.
+// owners, and the senders know of the stop. Without another member there is no new owner to wait for.
 func (r *registration) passRequestsOn(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, r.maxWait)
 	defer cancel()
 
-	for r.member.KeepFor == 0 && !r.transit.isQuiet() && len(r.view.Load().listMembers()) > 0 {
+	for !r.transit.isQuiet() && len(r.view.Load().listMembers()) > 0 {
 		if err := r.releaseFinished(retry.HideDeadline(ctx)); err != nil {
 			return err
 		}

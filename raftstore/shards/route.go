@@ -8,7 +8,6 @@ import (
 	"net/http"
 	"slices"
 	"strings"
-	"time"
 )
 
 // tenureHeader marks a forwarded request. It has a value for each group that has forwarded it: the group's prefix, the
@@ -136,7 +135,7 @@ func (d *delivery) accept() bool {
 	}
 
 	if d.sentFor != 0 {
-		d.transit.lastArrival.Store(new(time.Now()))
+		d.transit.restartQuietPeriod()
 		d.enterTransit()
 	}
 	return true
