@@ -94,7 +94,7 @@ func (g *Gate) Enter(ctx context.Context, work Work) (Pass, error) {
 	p.lane = laneOf(p.cost, work.IsVital, p.budget)
 	g.hurry.noteArrival(&p, &g.window)
 
-	if g.occupied == 0 && g.mayEnter(&p, now) && !g.isHopeless(&p, now) {
+	if g.occupied == 0 && g.mayEnter(&p, now) {
 		g.admit(&p, now)
 		g.mu.Unlock()
 		return p, nil

@@ -70,7 +70,9 @@ func (g *Gate) endStall(now time.Duration) {
 
 func (g *Gate) learn(p *Pass, s sample, result Result, now time.Duration) {
 	l := &g.lanes[p.lane]
-	hasMissed := now-p.arrivedAt >= p.budget && s.isLoaded
+	// A call may meet a few commits on its way, however light the load is, and fewer calls would not be any faster.
+	isCrowded := g.occupied != 0 || s.isLoaded && s.latency > basesPerTarget*g.window.base()
+	hasMissed := now-p.arrivedAt >= p.budget && isCrowded
 	if hasMissed || result == Rejected {
 		l.markOverloaded(now, p.budget)
 	}

@@ -11,15 +11,16 @@ import "time"
 // of arrival again. Callers that wait for each other's results would otherwise keep starving the oldest among them.
 const overloadBudgets = 8
 
-// isTooLate reports whether a waiting call should not be begun any more.
+// isTooLate reports whether a waiting call should not be begun any more. The rules of overload apply only if another
+// call could use its place. Otherwise each shed call would prolong an overload that has ended.
 func (g *Gate) isTooLate(w *waiter, now time.Duration) bool {
-	waited := now - w.arrivedAt
+	waited, isContested := now-w.arrivedAt, g.waiting > 1
 	switch {
 	case w.budget == unlimited:
 		return false
 	case waited == 0:
-		return g.isHopeless(&w.Pass, now)
-	case g.lanes[w.lane].isOverloaded(now):
+		return isContested && g.isHopeless(&w.Pass, now)
+	case isContested && g.lanes[w.lane].isOverloaded(now):
 		return waited >= w.budget/2 || w.budget-waited <= g.need(&w.Pass)
 	}
 	return w.budget-waited <= g.window.predict(g.inFlight+w.cost) || waited >= lastMoment(w.budget)

@@ -66,9 +66,11 @@ func (w *window) setRate(rate float64) {
 func (w *window) target() time.Duration { return max(basesPerTarget*w.base(), leastTarget) + w.slack }
 
 // targetWithin returns the target for overloaded calls with this budget. Half of what the base leaves is kept for
-// waiting, and for errors of the estimate.
+// waiting, and for errors of the estimate. But a call may take two and a half round trips however few bytes are in
+// flight, so a shorter target would shrink the window to nothing.
 func (w *window) targetWithin(budget time.Duration) time.Duration {
-	return min(w.target(), (budget+min(max(w.ownBase, w.roundTrips), budget/2))/2)
+	halfway := (budget + min(max(w.ownBase, w.roundTrips), budget/2)) / 2
+	return min(w.target(), max(halfway, min(w.roundTrips*5/2, budget)))
 }
 
 // targetBeside returns the target for bulk calls beside small ones with this budget. A small call may wait for two

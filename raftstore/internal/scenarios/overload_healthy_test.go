@@ -19,6 +19,24 @@ func TestWritesThatFitAreNotShed(t *testing.T) {
 	})
 }
 
+// A write takes one or two round trips, and sometimes more, so some miss this deadline however light the load is.
+func TestMissedDeadlineOnALongLinkIsNoOverload(t *testing.T) {
+	for _, at := range []string{"follower", "client"} {
+		inOverloadLab(t, at, func(l *overloadLab) {
+			const roundTrip = 40 * time.Millisecond
+			for _, node := range l.cluster.Names() {
+				l.cluster.Delay(l.leader.Stats().Name, node, roundTrip/2)
+			}
+			l.check(putNoise(l.at(at), 0)(l.Context(), 0))
+
+			light := workload{length: 3 * time.Second, deadline: 2 * roundTrip, call: putNoise(l.at(at), 256)}
+			if got := light.offer(100); got.shed > got.ok/4 || got.unknown == 0 {
+				l.Error(got)
+			}
+		})
+	}
+}
+
 // The callers wait for each other, so their load fits again as soon as the others' has ended.
 func TestSheddingEndsWithTheOverload(t *testing.T) {
 	scale.Gate(t)
