@@ -7,6 +7,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/raftstore/internal/lease"
 	"github.com/clusterparts/clusterparts/raftstore/internal/lock"
+	"github.com/clusterparts/clusterparts/raftstore/internal/rpc"
 )
 
 // Grant is [Store.Grant]. The client renews the lease, through whichever node serves it.
@@ -61,25 +62,35 @@ func (r *Remote) requestGrant(ctx context.Context, id LeaseID, ttl time.Duration
 }
 
 // sendRenewals lets one call at a time wait for as long as its reply takes, so that a narrow link costs no lease. The
-// other calls give up soon, or they would pile up: the renewer asks again for what has not been answered.
+// other calls bypass what holds that one up. They give up soon, or they would pile up: the renewer asks again for what
+// has not been answered.
 func (r *Remote) sendRenewals(requests []lease.Request, done func([]lease.Response, error)) {
 	r.life.goUnlessStopping(func() {
 		if r.isRenewing.CompareAndSwap(false, true) {
 			defer r.isRenewing.Store(false)
-			done(r.sendLeaseRequests(r.life.ctx, requests))
+			done(r.sendLeaseRequests(r.life.ctx, requests, sameSession))
 			return
 		}
 
 		ctx, cancel := context.WithTimeout(r.life.ctx, 4*r.renewer.Load().heartbeat)
 		defer cancel()
-		done(r.sendLeaseRequests(ctx, requests))
+		done(r.sendLeaseRequests(ctx, requests, (*rpc.Session).Bypass))
 	})
 }
 
-func (r *Remote) sendLeaseRequests(ctx context.Context, requests []lease.Request) ([]lease.Response, error) {
+func sameSession(s *rpc.Session) *rpc.Session { return s }
+
+// sendLeaseRequests sends a batch through the session that route chooses for the current one.
+func (r *Remote) sendLeaseRequests(
+	ctx context.Context, requests []lease.Request, route func(*rpc.Session) *rpc.Session,
+) ([]lease.Response, error) {
 	request, batch := newRequest(callLeaseRequests), lease.AppendRequests(nil, requests)
 	request.bytes(&batch)
-	reply, err := r.callServer(ctx, readsFromLeader, request)
+	reply := readWire(nil)
+	err := r.repeatCall(ctx, readsFromLeader, func(s *rpc.Session) error {
+		return exchange(ctx, route(s), readsFromLeader, request, reply)
+	})
+
 	reply.bytes(&batch)
 	if reply.finishReply(err) != nil {
 		return nil, reply.finishReply(err)
@@ -98,7 +109,7 @@ func (r *Remote) TimeToLive(ctx context.Context, id LeaseID) (LeaseInfo, error) 
 }
 
 func (r *Remote) askAboutLease(ctx context.Context, request lease.Request) (LeaseInfo, error) {
-	responses, err := r.sendLeaseRequests(ctx, []lease.Request{request})
+	responses, err := r.sendLeaseRequests(ctx, []lease.Request{request}, sameSession)
 	switch {
 	case err != nil:
 		return LeaseInfo{}, err

@@ -52,6 +52,12 @@ type Session struct {
 	ended        chan struct{}
 	goroutines   sync.WaitGroup
 
+	dialer    *Dialer
+	life      context.Context // ends with the connection
+	backlog   backlog
+	bypass    atomic.Pointer[Session] // the last one; see Bypass
+	hasBypass atomic.Bool             // keepBypass runs
+
 	mu        sync.Mutex
 	calls     map[uint64]*Call
 	load      sessionLoad
@@ -93,11 +99,17 @@ func (d *Dialer) Dial(ctx context.Context, addr string) (*Session, error) {
 		Addr:    addr,
 		retired: make(chan struct{}),
 		ended:   make(chan struct{}),
+		dialer:  d,
 		calls:   map[uint64]*Call{},
 	}
 
+	var endLife context.CancelFunc
+	s.life, endLife = context.WithCancel(context.Background())
 	s.writer = newBatchWriter(c, s.goUnlessEnded)
-	s.goroutines.Go(func() { s.readReplies(c) })
+	s.goroutines.Go(func() {
+		defer endLife()
+		s.readReplies(c)
+	})
 	s.goroutines.Go(func() { certs.FollowSecrets(d.TLS, s.ended, c.closeIfWithdrawn) })
 	return s, nil
 }
@@ -205,6 +217,7 @@ func (s *Session) readReplies(c *conn) {
 			break
 		}
 		s.frames.Add(1)
+		s.backlog.moved.Add(uint64(len(body)))
 		if kind == frameLeave || s.deliverFrame(id, fragment{kind, body}) {
 			s.retire()
 		}
@@ -276,6 +289,7 @@ func (s *Session) Start(ctx context.Context, request []byte, isWrite bool) (*Cal
 	c.id, s.calls[s.lastID] = s.lastID, c
 	s.mu.Unlock()
 
+	s.backlog.moved.Add(uint64(len(request)))
 	if !c.sendRequest(ctx, request) {
 		c.end()
 		return nil, ErrNotBegun
@@ -436,7 +450,7 @@ func (s *ServerStatus) AppendTo(b []byte) []byte {
 
 // AskStatus gives the server wait to become ready. With 0 it answers at once, and is not ready.
 func (s *Session) AskStatus(ctx context.Context, wait time.Duration) (status ServerStatus, err error) {
-	began := time.Now()
+	began, moved := time.Now(), s.backlog.moved.Load()
 	call, err := s.Start(ctx, codec.AppendUint([]byte{CallStatus}, uint64(wait)), false)
 	if err != nil {
 		return status, err
@@ -448,6 +462,7 @@ func (s *Session) AskStatus(ctx context.Context, wait time.Duration) (status Ser
 		return status, err
 	}
 
+	s.backlog.cleared.Store(moved)
 	d := codec.Decoder{B: reply}
 	status.IsReady = d.Bool()
 	copy(status.Cluster[:], d.Bytes(uint64(len(status.Cluster))))

@@ -154,7 +154,7 @@ func (e *Endpoint) ReadmitClients() {
 }
 
 func (s *serverSession) readRequests(c *conn) {
-	r := bufio.NewReaderSize(c, sessionBuffer)
+	r := bufio.NewReaderSize(&progressReader{conn: c, writer: s.writer}, sessionBuffer)
 	for {
 		if r.Buffered() == 0 {
 			_ = c.SetDeadline(time.Now().Add(sessionIdleTimeout))

@@ -19,6 +19,7 @@ const (
 	frameLast     = 18 // from the server: the end of the call's last message
 	frameBusy     = 19 // from the server: the call was not begun
 	frameLeave    = 20 // from the server: it is about to stop
+	frameProgress = 21 // from the server: requests are arriving; see progressReader
 
 	maxFragment   = 32 << 10
 	sessionWindow = 256 << 10

@@ -283,28 +283,64 @@ func TestClientsShareTheirServersLink(t *testing.T) {
 	})
 }
 
+// lockHolder is a client of the leader that holds a lock.
+type lockHolder struct {
+	*outsider
+	held *raftstore.Held
+}
+
+func (l *overloadLab) connectLockHolders(count int) (holders []lockHolder) {
+	for i := range count {
+		name := fmt.Sprint("c", i)
+		c := l.connect(name, l.cluster.Network(name), l.leader)
+		held, err := c.Lock(l.Context(), name)
+		l.check(err)
+		holders = append(holders, lockHolder{c, held})
+	}
+	return holders
+}
+
 func TestClientsThatStartAtOnceCostNoLock(t *testing.T) {
 	scale.Gate(t)
 	inOverloadLab(t, "link", func(l *overloadLab) {
 		const size = 64 << 10
-		var puts []func(context.Context, int) error
-		var locks []*raftstore.Held
-		for i := range 60 {
-			name := fmt.Sprint("c", i)
-			c := l.connect(name, l.cluster.Network(name), l.leader)
-			held, err := c.Lock(l.Context(), name)
-			l.check(err)
-			puts, locks = append(puts, putNoise(c, size)), append(locks, held)
-		}
+		holders := l.connectLockHolders(60)
 		l.linkOf(l.leader).down.rate.Store(labRate)
 
 		over := workload{length: 20 * time.Second, deadline: time.Second}
-		over.call = func(ctx context.Context, i int) error { return puts[i%len(puts)](ctx, i) }
+		over.call = func(ctx context.Context, i int) error { return putNoise(holders[i%len(holders)], size)(ctx, i) }
 		if got := over.offer(10 * labRate / size); got.shed == 0 {
 			l.Error(got)
 		}
-		for _, held := range locks {
-			l.check(held.Err())
+		for _, h := range holders {
+			l.check(h.held.Err())
+		}
+	})
+}
+
+// The buffers of each connection hold a burst, and the link needs longer for these than a lock lasts.
+func TestBurstsInBuffersCostNoLockAndNoServer(t *testing.T) {
+	scale.Gate(t)
+	const size, clients, burst = 64 << 10, 30, 4
+
+	inOverloadLab(t, "link", func(l *overloadLab) {
+		holders := l.connectLockHolders(clients)
+		l.linkOf(l.leader).down.rate.Store(labRate / 2)
+
+		var got tally
+		var calls sync.WaitGroup
+		for i := range clients * burst {
+			calls.Go(func() { got.add(putNoise(holders[i%clients], size)(l.Context(), i), 0) })
+		}
+		calls.Wait()
+
+		if got.failed() > 0 {
+			l.Error(&got)
+		}
+		for _, h := range holders {
+			if moves := h.Client.Stats().Moves; moves > 0 || h.held.Err() != nil {
+				l.Fatalf("%s has moved %d times; its lock: %v", h.name, moves, h.held.Err())
+			}
 		}
 	})
 }
