@@ -116,25 +116,26 @@ func recordDeparture(e *Enforcer, a netip.Addr, groups []contentID, s *snapshot)
 
 // writePast writes the facts and owners that no commit has taken along. A packet reads at most one of their elements
 // for each direction, so the epoch stays.
-func (e *Enforcer) writePast(ctx context.Context) error {
-	return e.owner.Do(ctx, func(ctx context.Context) error {
-		if e.elements == nil || e.owner.NeedsSync() { // the next commit writes everything
-			return nil
-		}
+func (e *Enforcer) writePast(ctx context.Context) error { return e.owner.Do(ctx, e.writePastLocked) }
 
-		// Close must not cancel this, since it takes drained facts for written.
-		changes := slices.Concat(e.past.drainChanges(), e.local.owners.drainChanges())
-		d := &nft.Delta{Table: e.cfg.Table, Elements: changes}
-		result, err := e.owner.Update(context.WithoutCancel(ctx), d, e.desiredPlan)
-		if err != nil {
-			return fmt.Errorf("writing the past of addresses: %w", err)
-		}
-
-		if result.Repaired {
-			e.countCommit(result)
-		}
+// writePastLocked is writePast for a caller that holds the table's lock.
+func (e *Enforcer) writePastLocked(ctx context.Context) error {
+	if e.elements == nil || e.owner.NeedsSync() { // the next commit writes everything
 		return nil
-	})
+	}
+
+	// Close must not cancel this, since it takes drained facts for written.
+	changes := slices.Concat(e.past.drainChanges(), e.local.owners.drainChanges())
+	d := &nft.Delta{Table: e.cfg.Table, Elements: changes}
+	result, err := e.owner.Update(context.WithoutCancel(ctx), d, e.desiredPlan)
+	if err != nil {
+		return fmt.Errorf("writing the past of addresses: %w", err)
+	}
+
+	if result.Repaired {
+		e.countCommit(result)
+	}
+	return nil
 }
 
 // prunePast forgets the facts, owners and cuts that no flow needs. The caller holds e.cuts.lock, and p is in force.
@@ -163,17 +164,13 @@ func (e *Enforcer) prunePast(ctx context.Context, p *Policies) error {
 	}
 	e.mu.Unlock()
 
-	err = e.owner.Do(ctx, func(context.Context) error {
+	// Verify would take a pruned owner for drift if it got the lock before the write.
+	return e.owner.Do(ctx, func(ctx context.Context) error {
 		before, now, t := snapshotOf(p), snapshotOf(e.noted), rules.Target(e.target)
 		e.past.prune(func(a netip.Addr) bool { return hasFlow[a] || isCached[a] || now.domainsByAddr.Has(ipKey(a)) })
 		e.local.owners.prune(hasFlow, func(a netip.Addr) bool {
 			return before.isGuardedAt(&t, a) || now.isGuardedAt(&t, a)
 		})
-		return nil
+		return e.writePastLocked(ctx)
 	})
-	if err != nil {
-		return err
-	}
-
-	return e.writePast(ctx)
 }
