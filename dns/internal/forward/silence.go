@@ -4,10 +4,11 @@ import (
 	"bytes"
 	"time"
 
+	"github.com/clusterparts/clusterparts/internal/retry"
 	mdns "github.com/miekg/dns"
 )
 
-// healthCheckInterval is the time between the health checks of an upstream that replies to none.
+// healthCheckInterval is the longest pause between the health checks of an upstream that replies to none.
 const healthCheckInterval = time.Second
 
 // rootKey asks for the name servers of the root, which no broken domain affects.
@@ -113,7 +114,7 @@ func (f *Forwarder) checkHealth(fl *flight, now time.Duration) []*exchange {
 	if f.isSkipped(fl, u, now) { // steady queries are its probes
 		return nil
 	}
-	s.nextCheck = now + healthCheckInterval
+	s.nextCheck = now + retry.Jitter(healthCheckInterval)
 
 	// Some upstreams drop all but their own names. So silence about the root does not count as a second name, and the
 	// upstream is also asked what it has answered before.

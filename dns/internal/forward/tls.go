@@ -6,10 +6,12 @@ import (
 	"crypto/tls"
 	"net"
 	"time"
+
+	"github.com/clusterparts/clusterparts/internal/retry"
 )
 
-// handshakeBackoff is the pause after a failed handshake. Without it, a wrong certificate would cost one for each
-// query.
+// handshakeBackoff is the longest pause after a failed handshake. Without it, a wrong certificate would cost one for
+// each query.
 const handshakeBackoff = time.Second
 
 // tlsClient connects to one upstream for DNS over TLS (RFC 7858). Only the TCP writer uses it.
@@ -58,7 +60,7 @@ func (c *tlsClient) noteHandshake(err error) {
 	if err != nil && c.failure == nil && c.up.ctx.Err() == nil {
 		c.f.cfg.Logger.Error("dns: TLS handshake with an upstream failed", "upstream", c.up.addr, "error", err)
 	}
-	c.failure, c.retryAt = err, c.f.sinceStart()+handshakeBackoff
+	c.failure, c.retryAt = err, c.f.sinceStart()+retry.Jitter(handshakeBackoff)
 	c.f.mu.Lock()
 	defer c.f.mu.Unlock()
 	c.up.tlsFailed = err != nil

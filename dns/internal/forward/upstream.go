@@ -127,7 +127,7 @@ func (u *upstream) noteQuery(now time.Duration) {
 	case now < u.nextProbe:
 		return
 	}
-	u.nextProbe = now + u.backoff.Next()
+	u.nextProbe = now + retry.Jitter(u.backoff.Next())
 }
 
 // noteAnswer records an answer. Error replies do not count.
