@@ -19,6 +19,9 @@ import (
 //
 // The node then keeps that revision's view, until the client ends the call because it follows the history. If it finds
 // the history compacted, it nudges the call, and the next round is another delta and Progress.
+//
+// A guest cannot make the node keep one view for long. So its snapshot moves on to a newer view now and then. If its
+// revision is compacted by then, the delta of the keys so far and Progress come before the next key.
 
 // listRequest describes the copy that a watcher has. A new watcher has a snapshot that is incomplete, without keys.
 type listRequest struct {
@@ -53,15 +56,21 @@ func (w *wire) listEvent(e *listEvent) {
 	}
 }
 
-// guestListHold is how long a guest can make the node keep a view between two rounds.
-const guestListHold = time.Minute
+const (
+	// guestListHold is how long a guest can make the node keep a view between two rounds.
+	guestListHold = time.Minute
+	// guestViewAge is when a guest's snapshot moves on to a newer view. That must be well before the node closes the
+	// connection, because only the old view tells which keys were deleted.
+	guestViewAge = 20 * time.Second
+)
 
 // listSender serves one callList.
 type listSender struct {
 	listRequest
-	call    *clientCall
-	message wire
-	err     error // of the first send that failed
+	call        *clientCall
+	viewTakenAt time.Time // of the copy's View
+	message     wire
+	err         error // of the first send that failed
 }
 
 func (c *clientCall) serveList(ctx context.Context) error {
@@ -84,7 +93,8 @@ func (c *clientCall) serveList(ctx context.Context) error {
 		return ErrFuture
 	}
 
-	s.sendFirstRound(v, at)
+	s.viewTakenAt = time.Now()
+	s.sendFirstRound(ctx, v, at)
 	for nudges := c.Nudges(); s.err == nil; {
 		s.err = s.sendNextRound(ctx, nudges)
 	}
@@ -92,24 +102,18 @@ func (c *clientCall) serveList(ctx context.Context) error {
 }
 
 // sendFirstRound gets the view and the revision that the read options have selected.
-func (s *listSender) sendFirstRound(v *mvcc.View, at Revision) {
-	whole := s.keys.toKeySpan()
-	covered, missing := whole, whole
-	if !s.isComplete {
-		covered = mvcc.Span{Lo: whole.Lo, Hi: s.lastKey + "\x00"}
-		missing.Lo = max(whole.Lo, covered.Hi)
-	}
+func (s *listSender) sendFirstRound(ctx context.Context, v *mvcc.View, at Revision) {
 	if s.known.Rev >= v.Floor {
 		s.known.View = v
 	}
 
 	switch {
 	case s.known.Rev == 0:
-		s.known, missing = watch.Copy{Rev: at, View: v}, whole
+		s.known, s.lastKey = watch.Copy{Rev: at, View: v}, ""
 	case !s.isComplete && s.known.View != nil: // the snapshot goes on at its revision
-	case !s.isComplete && !whole.Contains(s.lastKey), !s.sendDelta(covered, v):
+	case !s.isComplete && !s.keys.toKeySpan().Contains(s.lastKey), !s.sendDelta(v):
 		s.send(listEvent{op: clusterparts.Reset})
-		s.known, missing = watch.Copy{Rev: at, View: v}, whole
+		s.known, s.lastKey = watch.Copy{Rev: at, View: v}, ""
 		s.isComplete, s.isRepeated = false, true
 	}
 
@@ -118,15 +122,65 @@ func (s *listSender) sendFirstRound(v *mvcc.View, at Revision) {
 	}
 
 	s.sendProgress()
-	if !s.isComplete {
-		v.Walk(missing, s.known.Rev, false, func(ver mvcc.Version) bool {
-			s.known.Keys++
-			return s.sendPut(ver)
-		})
-		s.send(listEvent{op: clusterparts.Synced, kv: KV{Mod: s.known.Rev}})
+	for !s.isComplete && s.err == nil {
+		s.sendMissingKeys()
+		if !s.isComplete && s.err == nil {
+			s.renewView(ctx)
+		}
 	}
 
 	s.flush()
+}
+
+// splitSpan returns the part of the range that the copy covers, and the part that an incomplete snapshot lacks.
+func (s *listSender) splitSpan() (covered, missing mvcc.Span) {
+	whole := s.keys.toKeySpan()
+	if s.isComplete {
+		return whole, mvcc.Span{}
+	}
+
+	missing = whole
+	missing.Lo = max(whole.Lo, s.lastKey+"\x00")
+	return mvcc.Span{Lo: whole.Lo, Hi: missing.Lo}, missing
+}
+
+// sendMissingKeys completes the snapshot, unless a send fails or a guest's view gets too old.
+func (s *listSender) sendMissingKeys() {
+	_, missing := s.splitSpan()
+	isCut := false
+	s.known.View.Walk(missing, s.known.Rev, false, func(ver mvcc.Version) bool {
+		s.known.Keys++
+		isCut = !s.sendPut(ver) || s.call.guest != nil && time.Since(s.viewTakenAt) >= guestViewAge
+		if isCut {
+			s.lastKey = ver.Key()
+		}
+		return !isCut
+	})
+
+	if !isCut {
+		s.isComplete = true
+		s.send(listEvent{op: clusterparts.Synced, kv: KV{Mod: s.known.Rev}})
+	}
+}
+
+// renewView lets go of the copy's view for the newest one. An incomplete snapshot keeps its revision if that can still
+// be read. Otherwise the copy advances.
+func (s *listSender) renewView(ctx context.Context) {
+	v := s.call.store.node.fsm.View()
+	s.err = errors.Join(s.call.checkByReplica(ctx), s.call.authorizeRead(s.keys))
+	if s.err != nil {
+		return
+	}
+
+	s.viewTakenAt = time.Now()
+	s.call.RenewPatience()
+	if !s.isComplete && s.known.Rev >= v.Floor {
+		s.known.View = v
+		return
+	}
+
+	s.sendDelta(v) // the copy has a view
+	s.sendProgress()
 }
 
 // sendNextRound waits until the client asks for it.
@@ -146,20 +200,15 @@ func (s *listSender) sendNextRound(ctx context.Context, nudges <-chan struct{}) 
 		return ctx.Err()
 	}
 
-	v := s.call.store.node.fsm.View()
-	if err := errors.Join(s.call.checkByReplica(ctx), s.call.authorizeRead(s.keys)); err != nil {
-		return err
-	}
-
-	s.sendDelta(s.keys.toKeySpan(), v) // the copy has a view
-	s.sendProgress()
+	s.renewView(ctx)
 	s.flush()
 	return s.err
 }
 
-// sendDelta advances the copy of a span to v, and reports whether that was possible.
-func (s *listSender) sendDelta(span mvcc.Span, v *mvcc.View) bool {
-	delta, ok := s.known.Advance(span, v)
+// sendDelta advances the copy to v, and reports whether that was possible.
+func (s *listSender) sendDelta(v *mvcc.View) bool {
+	covered, _ := s.splitSpan()
+	delta, ok := s.known.Advance(covered, v)
 	for i := 0; i < len(delta.Puts) && s.err == nil; i++ {
 		s.sendPut(delta.Puts[i])
 	}

@@ -50,9 +50,10 @@ const (
 // that loses its connection ends with ErrUnknownOutcome.
 //
 // A connection runs 64 calls and watches at a time, and begins no new call while their requests take 1 MiB; further
-// calls wait in the client. The connection is closed when one call has waited a minute in all for the guest to read. A
-// transaction with more than 1024 conditions and operations, or more than 32 on ranges, fails with ErrTooLarge. The
-// caller limits the number of connections.
+// calls wait in the client. The connection is closed when one call has waited a minute in all for the guest to read.
+// A watch's snapshot may take longer, if the guest reads at least 8 KB a second, and less than a minute's worth of
+// changes piles up. A transaction with more than 1024 conditions and operations, or more than 32 on ranges, fails with
+// ErrTooLarge. The caller limits the number of connections.
 //
 // The error is nil if the connection has ended after a client's greeting. Otherwise the error is ctx's error, the
 // reason why the store stopped, joined *clusterparts.FieldErrors, ErrDenied if this node may not write all keys or the

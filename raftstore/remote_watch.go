@@ -15,6 +15,9 @@ import (
 // Watch is [Store.Watch]. If the server is lost, the watch continues with another server, at the next revision, so no
 // event is lost or repeated. If that revision has been compacted, the watch sends the keys that have changed since. It
 // sends Reset only if one of its keys was deleted meanwhile, or if it loses that server too while it sends them.
+//
+// A snapshot whose revision is compacted may go on at a later one: after the loss of a server, and for a guest that
+// takes long. The changes of the keys so far then come before Synced, which has the later revision.
 func (r *Remote) Watch(ctx context.Context, keys Range, opts ...WatchOption) iter.Seq2[clusterparts.Event[KV], error] {
 	return func(yield func(clusterparts.Event[KV], error) bool) {
 		w := remoteWatch{listRequest: listRequest{keys: keys}, remote: r, yield: yield}
@@ -130,7 +133,7 @@ func (w *remoteWatch) requestRound(ctx context.Context, s *rpc.Session, e effect
 		w.isRepeated = true
 	}
 	if !w.isComplete && w.known.Keys == 0 {
-		w.known.Rev = 0 // there is nothing to go on with
+		w.known.Rev, w.lastKey = 0, "" // there is nothing to go on with
 	}
 
 	request, _ := w.remote.newRead(callList, w.nextRead())
@@ -172,7 +175,7 @@ func (w *remoteWatch) applyListEvent(ctx context.Context, e *listEvent) error {
 	case clusterparts.Reset:
 		return w.sendReset(ctx)
 	case clusterparts.Put:
-		if w.isInDelta {
+		if w.isInDelta || e.kv.Key <= w.lastKey { // a guest gets deltas within its snapshot
 			w.isTorn = true
 		} else {
 			w.known.Keys, w.lastKey = w.known.Keys+1, e.kv.Key

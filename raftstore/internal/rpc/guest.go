@@ -52,6 +52,9 @@ func (e *Endpoint) ServeGuest(ctx context.Context, nc net.Conn, serve func(conte
 	return nil
 }
 
+// RenewPatience tells a guest's call that it no longer keeps the state for which it has waited so far.
+func (c *ServerCall) RenewPatience() { c.stalled = 0 }
+
 // limitStall ends the session if the call's patience runs out before the result is called.
 func (c *ServerCall) limitStall() (stop func()) {
 	began, timer := time.Now(), time.AfterFunc(guestPatience-c.stalled, c.session.writer.closeConnection)
