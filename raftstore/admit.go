@@ -32,17 +32,23 @@ func enterGate(ctx context.Context, gate *admission.Gate, work admission.Work) (
 	}
 
 	pass, err := gate.Enter(ctx, work)
-	switch {
-	case err == nil:
-		return pass, nil
-	case errors.Is(err, context.Canceled): // the caller's reason need not be the lack of a leader
-		return pass, notStartedError{err}
-	case !errors.Is(err, admission.ErrShed):
-		return pass, wrapErrors(ErrNoLeader, err)
-	case ctx.Err() != nil:
-		return pass, wrapErrors(ErrOverloaded, ctx.Err())
+	if err != nil {
+		return pass, notBegunError(ctx, err)
 	}
-	return pass, ErrOverloaded
+	return pass, nil
+}
+
+// notBegunError returns the error of a call that has waited in vain. cause is admission.ErrShed, or ctx's error.
+func notBegunError(ctx context.Context, cause error) error {
+	switch {
+	case errors.Is(cause, context.Canceled): // the caller's reason need not be the lack of a leader
+		return notStartedError{cause}
+	case !errors.Is(cause, admission.ErrShed):
+		return wrapErrors(ErrNoLeader, cause)
+	case ctx.Err() != nil:
+		return wrapErrors(ErrOverloaded, ctx.Err())
+	}
+	return ErrOverloaded
 }
 
 func resultOf(isDelivered bool) admission.Result {

@@ -136,6 +136,7 @@ func (s *Store) watchLeadership() {
 			tick.Reset(n.life.cadence.UntilTick(period))
 			s.writes.queue.ProbeIfOverdue(t, 2*n.cfg.HeartbeatTimeout)
 			s.writes.measureBase(s.reads.rounds)
+			s.writes.lag.checkReplica(period)
 			n.rpc.PruneClients(t.Add(-rpc.CallRoundTrips * n.slowRoundTripAmong(n.Voters())))
 			s.leases.stall.checkProgress(t)
 			if n.LateLeader() != "" {

@@ -23,6 +23,7 @@ type proposer struct {
 	node *raftNode
 	life *lifecycle
 
+	lag         *lagGuard        // holds this node's calls back while its replica is far behind
 	gate        *admission.Gate  // admits this node's calls to the queue
 	queue       *proposals.Queue // this node's calls
 	raisedLimit atomic.Int64     // by Store.RaiseTxnLimit
@@ -37,10 +38,10 @@ type proposer struct {
 	proposed atomic.Uint64 // log entries
 }
 
-func newProposer(n *raftNode) *proposer {
+func newProposer(n *raftNode, reads *readIndexer) *proposer {
 	return &proposer{
 		node: n, life: n.life, gate: admission.New(n.cfg.windowBytes()), queue: proposals.NewQueue(),
-		results: newResultLimiter(), groups: make(chan proposals.Group, 256),
+		results: newResultLimiter(), groups: make(chan proposals.Group, 256), lag: &lagGuard{node: n, reads: reads},
 	}
 }
 
@@ -75,6 +76,12 @@ func (p *proposer) proposeEncoded(ctx context.Context, about proposal, op []byte
 // propose submits an operation and returns its outcome. If ctx ends first, the error tells whether the operation may
 // still be applied. The operation is encoded only once it is admitted, so a call that waits holds no copy of its data.
 func (p *proposer) propose(ctx context.Context, about proposal, encode func() []byte) (mvcc.Outcome, error) {
+	if !about.IsVital { // a lease or a lock that is given up serves others, even if its holder never learns of it
+		if err := p.lag.awaitReplica(ctx); err != nil {
+			return mvcc.Outcome{}, err
+		}
+	}
+
 	pass, err := enterGate(ctx, p.gate, about.Work)
 	if err != nil {
 		return mvcc.Outcome{}, err

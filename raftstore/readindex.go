@@ -66,19 +66,12 @@ func (r *readIndexer) linearizableView(ctx context.Context) (*mvcc.View, error) 
 			return nil, r.life.stopReason()
 		}
 
-		round := r.rounds.joinNext(nil)
-		select {
-		case <-round.done:
-		case <-ctx.Done():
-		case <-r.life.stopping:
-		}
-		round.endWait()
-
-		if !chans.IsClosed(round.done) || round.err != nil {
+		index, ok := r.awaitRound(ctx)
+		if !ok {
 			continue
 		}
 
-		v, err := r.node.fsm.WaitApplied(ctx, r.life.stopping, round.index)
+		v, err := r.node.fsm.WaitApplied(ctx, r.life.stopping, index)
 		switch {
 		case err == nil:
 			r.node.replica.markSynced()
@@ -89,6 +82,22 @@ func (r *readIndexer) linearizableView(ctx context.Context) (*mvcc.View, error) 
 			return nil, wrapErrors(ErrNoLeader, err)
 		}
 	}
+}
+
+// awaitRound returns the index of the next round. It fails if that round does, if ctx ends or if the node stops.
+func (r *readIndexer) awaitRound(ctx context.Context) (index uint64, ok bool) {
+	round := r.rounds.joinNext(nil)
+	select {
+	case <-round.done:
+	case <-ctx.Done():
+	case <-r.life.stopping:
+	}
+	round.endWait()
+
+	if !chans.IsClosed(round.done) || round.err != nil {
+		return 0, false
+	}
+	return round.index, true
 }
 
 // confirmLeadership calls then after a new round has confirmed this node's leadership and the round's index is applied.

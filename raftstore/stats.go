@@ -167,7 +167,7 @@ func (s *Store) Stats() Stats {
 	st.DiskFull = n.space.isFull.Load()
 	st.QueuedOps, st.Retried, st.Unknown = s.writes.queue.Stats()
 	waiting, shed := s.writes.gate.Stats()
-	st.QueuedOps, st.Shed = st.QueuedOps+waiting, shed+s.life.shedUpdates.Load()
+	st.QueuedOps, st.Shed = st.QueuedOps+waiting, shed+s.writes.lag.shed.Load()+s.life.shedUpdates.Load()
 	st.Rounds, st.RoundsServed = s.reads.rounds.roundCounts()
 	st.NameConflicts, st.NameTaken = s.peers.names.countConflicts(), n.dir.HasVerdict(datadir.NameTaken)
 	return st

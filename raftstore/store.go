@@ -78,8 +78,8 @@ func Open(cfg Config) (*Store, error) {
 // assembleParts opens the directory, binds the address, creates the parts and starts Raft.
 func (s *Store) assembleParts() error {
 	n := s.node
-	s.writes = newProposer(n)
 	s.reads = newReadIndexer(n)
+	s.writes = newProposer(n, s.reads)
 	s.leases = newLeaseManager(n, s.writes.queue, s.reads)
 	s.expirer = newKeyExpirer(n, s.writes.queue)
 	s.failover = newFastFailover(n)

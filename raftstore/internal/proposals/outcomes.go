@@ -106,6 +106,13 @@ func (q *Queue) ProbeIfOverdue(now time.Time, after time.Duration) {
 	}
 }
 
+// HasGroupSentBefore reports whether a group has been in flight since before t.
+func (q *Queue) HasGroupSentBefore(t time.Time) bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return len(q.inFlight) > 0 && q.inFlight[0].sent.Before(t)
+}
+
 // SessionOpened records the session that the log opened for nonce.
 func (q *Queue) SessionOpened(nonce, id uint64) {
 	q.mu.Lock()

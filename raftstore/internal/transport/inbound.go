@@ -35,6 +35,7 @@ func (t *Transport) RunInbound() {
 				t.progress.recordLeaderCommit(datadir.NodeID(q.ID), q.LeaderCommitIndex)
 				t.correctLastEntry(q.RPCHeader, q.Term)
 				t.skipCompacted(q)
+				t.longestAppend.Store(max(t.longestAppend.Load(), int64(len(q.Entries))))
 			case *raft.RequestPreVoteRequest:
 				if t.outranksRival(q) {
 					call.Respond(&raft.RequestPreVoteResponse{RPCHeader: q.RPCHeader, Term: q.Term}, nil)
@@ -54,6 +55,10 @@ func (t *Transport) RunInbound() {
 		}
 	}
 }
+
+// TakeLongestAppend returns the most entries that a leader has sent in one request since the last call. A request that
+// arrives during the call may count for the next call too.
+func (t *Transport) TakeLongestAppend() int { return int(t.longestAppend.Swap(0)) }
 
 func (t *Transport) passToRaft(call raft.RPC) {
 	select {

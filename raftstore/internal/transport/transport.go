@@ -73,6 +73,8 @@ type Transport struct {
 
 	inbound     chan raft.RPC // from RunInbound to Raft
 	snapshotEnd *raft.Log     // what Raft must yet take for its last entry; used only by RunInbound
+
+	longestAppend atomic.Int64 // see TakeLongestAppend
 }
 
 // New returns a transport over the connections of cfg.RPC.
