@@ -64,6 +64,7 @@ type Stats struct {
 	Overflow             uint64 // packets lost to a full queue
 	Duplicated           uint64 // packets delivered twice
 	Dials, Streams       uint64 // dials begun; connections made
+	Closed               uint64 // connections that are closed on both sides
 	StreamBytes          uint64 // written to streams
 	Retransmits          uint64 // stream segments delayed by chance
 }
@@ -198,7 +199,10 @@ func (n *Net) Heal() {
 func (n *Net) Stats() Stats {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return n.stats
+
+	stats := n.stats
+	stats.Closed = stats.Streams - uint64(len(n.pairs))
+	return stats
 }
 
 // Close ends the network: every call that waits returns, every socket is closed, and nothing more is delivered.

@@ -183,6 +183,10 @@ func TestSurvivorsDoNotStopARecoveredCluster(t *testing.T) {
 	})
 }
 
+// countPassingDials leaves out the connections that stay open. Raft adds one to its pool whenever a heartbeat first
+// meets another request to that follower.
+func countPassingDials(s memnet.Stats) uint64 { return s.Dials - s.Streams + s.Closed }
+
 func TestOnlyTheLeaderTellsAndOnlyWhileNeeded(t *testing.T) {
 	atFoundingSite(t, 1, foundingLAN, func(s *foundingSite) {
 		const period = 6 * time.Second
@@ -192,9 +196,9 @@ func TestOnlyTheLeaderTellsAndOnlyWhileNeeded(t *testing.T) {
 			s.awaitReady()
 			time.Sleep(10 * time.Second)
 
-			before := s.net.Stats().Dials
+			before := countPassingDials(s.net.Stats())
 			time.Sleep(period)
-			return s.net.Stats().Dials - before
+			return countPassingDials(s.net.Stats()) - before
 		}
 
 		aliases := []string{"n1:7001", "n2:7001", "n3:7001"}
