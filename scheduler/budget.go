@@ -45,12 +45,7 @@ func (s *State) SetBudget(new Budget) error {
 
 // DeleteBudget removes a budget by its Key. An unknown key is not an error.
 func (s *State) DeleteBudget(key string) error {
-	s.lockForWrite()
-	defer s.mu.Unlock()
-	if s.eng.HasBudget(key) {
-		s.applyMutation(budgetMutation(key, nil))
-	}
-	return nil
+	return s.applyIf(func() bool { return s.eng.HasBudget(key) }, budgetMutation(key, nil))
 }
 
 // budgetMutation sets a budget, or deletes it if b is nil.

@@ -412,3 +412,29 @@ func TestMemoryDoesNotGrowWithAppsTimesNodes(t *testing.T) {
 		t.Errorf("each further app takes %d bytes on %d nodes", perApp, nodes)
 	}
 }
+
+// The Queue asks about the spec of a pod that is gone. Its counters are dropped before the next such pod arrives.
+func TestSpecWithoutPodsOutlivesNoCounter(t *testing.T) {
+	s := newTestState(t)
+	must(t, s.SetNode(Node{Name: "n"}))
+	apart := func(name, app string) PodRef {
+		term := PodTerm{Selector: mustParseSelector(t, "app="+app), TopologyKey: clusterparts.LabelHostname}
+		p := Pod{Namespace: "d", Name: name, Labels: clusterparts.Labels{"app": app}, PodAntiAffinity: []PodTerm{term}}
+		must(t, s.SetPod(p))
+		return p.Ref()
+	}
+
+	gone := apart("gone", "db")
+	why := s.Explain(gone)
+	must(t, s.DeletePod(gone.String()))
+	why.isOutdated(0, true)
+	for i := range 200 {
+		must(t, s.DeletePod(apart("other", fmt.Sprint("app", i)).String()))
+	}
+
+	apart("a", "db")
+	apart("b", "db")
+	if plan := s.Plan(nil, PlanOptions{}); len(plan.Bind) != 1 {
+		t.Errorf("two pods that must be apart are placed as %v", plan.Bind)
+	}
+}

@@ -9,64 +9,13 @@ import (
 // Change describes the changes that may make pending pods schedulable, so that a [Queue] wakes only the pods that can
 // benefit. [State.Changed] returns it. The zero value wakes no pod.
 type Change struct {
-	nodes          []improvedNode
+	nodes          []string           // those that were added or updated, or on which resources were freed
 	retries        []PodRef           // pods whose nomination or gang calls for another attempt
 	startable      []PodRef           // preemptors that can be bound now
-	nominees       int                // the number of nominated pods
-	lowestNominee  int32              // the lowest priority of a nominated pod; math.MaxInt32 if there is none
 	epoch          uint64             // the engine's AntiAffinityEpoch
 	counters       engine.CounterMask // those that may have changed
 	clusterChanged bool               // see engine.Events
-	state          *State             // consulted for pods that depend on other pods; nil: nothing changed
-}
-
-// improvedNode is a node that was added or updated, or on which resources were freed.
-type improvedNode struct {
-	engine.NodeSnapshot
-	seq uint64 // assigned by the Queue
-}
-
-// countFitting returns how many pods like the diagnosed one fit after the change, up to limit.
-func (c Change) countFitting(d *Diagnosis, limit int) int {
-	if !d.dependsOnPods {
-		return c.countRoom(d, limit)
-	}
-
-	// Most changes concern only their own nodes, and then need no search of the cluster.
-	if !c.clusterChanged && c.counters == 0 && c.countRoom(d, 1) == 0 {
-		return 0
-	}
-	return c.state.countPlaceable(d, limit)
-}
-
-// countRoom returns for how many pods like the diagnosed one the improved nodes have room, up to limit.
-func (c Change) countRoom(d *Diagnosis, limit int) int {
-	n := int64(0)
-	for i := range c.nodes {
-		n += c.nodes[i].CountFitting(d.template.Spec)
-		if n >= int64(limit) {
-			return limit
-		}
-	}
-
-	return int(n)
-}
-
-// opensOtherNodes reports whether the change can let the diagnosed pod preempt on a node that has not changed itself.
-func (c Change) opensOtherNodes(d *Diagnosis) bool {
-	if !d.dependsOnPods || d.preemption == "" {
-		return false
-	}
-	if c.clusterChanged && (len(d.template.Spec.Volumes) > 0 || d.quotaNamespace != "") {
-		return true
-	}
-	if c.counters == 0 {
-		return false
-	}
-
-	c.state.lockForSimulation()
-	defer c.state.endSimulation()
-	return c.counters&c.state.eng.CountersOf(c.state.refreshTemplate(d.template)) != 0
+	state          *State             // nil: nothing changed
 }
 
 // Changed returns what has changed since the last call, for [Queue.Event]. Call it after Commit too: a new binding can
@@ -82,47 +31,107 @@ func (s *State) Changed() Change {
 		return Change{}
 	}
 
-	c := Change{state: s, retries: retries, epoch: s.eng.AntiAffinityEpoch(), lowestNominee: s.eng.LowestNominee()}
-	c.startable, c.nominees = startable, len(s.eng.NominatedPods)
+	c := Change{state: s, retries: retries, startable: startable, epoch: s.eng.AntiAffinityEpoch()}
 	c.counters, c.clusterChanged = s.events.Counters, s.events.ClusterChanged
-	for _, name := range keysInOrder(s.events.ImprovedNodes) {
-		if n := s.eng.Node(name); n != nil && n.Known {
-			c.nodes = append(c.nodes, improvedNode{NodeSnapshot: n.Snapshot()})
-		}
-	}
-
-	clear(s.events.ImprovedNodes)
-	s.events.ClusterChanged, s.events.Counters = false, 0
+	c.nodes = keysInOrder(s.events.ImprovedNodes)
+	s.events = engine.Events{} // a cleared map would keep its size, and with it the cost of each later walk
 	return c
 }
 
-// countPlaceable returns how many more pods like the diagnosed one fit in the cluster, up to limit.
-func (s *State) countPlaceable(d *Diagnosis, limit int) int {
+// listImprovedNodes returns those of the change's nodes that exist. Like all methods of Change, it requires
+// lockForSimulation.
+func (c Change) listImprovedNodes() (nodes []*engine.Node) {
+	for _, name := range c.nodes {
+		if n := c.state.eng.Node(name); n != nil && n.Known {
+			nodes = append(nodes, n)
+		}
+	}
+	return nodes
+}
+
+// countHelped returns how many pods of a group are worth an attempt after the change. So many were woken earlier, and
+// have not been tried yet.
+func (c Change) countHelped(g *unschedulableGroup, improved []*engine.Node, wakeups int) int {
+	s, d, waiting := c.state, &g.diagnosis, len(g.pods.items)
+	switch {
+	case s.isStillRefused(d):
+		return 0
+	case d.state == nil:
+		return waiting
+	}
+
+	n := countRoom(d, improved, waiting+wakeups)
+	if d.dependsOnPods {
+		// Most changes concern only their own nodes, and then need no search of the cluster.
+		if n > 0 || c.clusterChanged || c.counters != 0 {
+			n = s.countPlaceable(d, waiting+wakeups)
+		}
+		n = max(n-wakeups, 0) // pods woken earlier will use part of the room
+	}
+	if n < waiting {
+		n = max(n, s.countOutranking(d, g.pods.items[0].priority, waiting))
+	}
+	if n >= waiting || d.preemption == "" {
+		return n
+	}
+
+	// A spread may close all nodes after a few replicas. Each success is a change that wakes more, so their number
+	// doubles while they succeed.
+	limit := waiting
+	if d.preemptsInTurn {
+		limit = min(limit, len(s.eng.NominatedPods)+1-wakeups)
+	}
+
+	// Once those have taken the free room, one more may be able to preempt on each node.
+	return n + s.countPreemptionCandidates(d, improved, g.hasOtherTerms || c.opensOtherNodes(d), limit)
+}
+
+// countRoom returns for how many pods like the diagnosed one the nodes have room. It stops counting at limit.
+func countRoom(d *Diagnosis, nodes []*engine.Node, limit int) (room int) {
+	for i := 0; i < len(nodes) && room < limit; i++ {
+		room += int(min(nodes[i].CountFitting(d.template.Spec), int64(limit)))
+	}
+	return room
+}
+
+// opensOtherNodes reports whether the change can let the diagnosed pod preempt on a node that has not changed itself.
+func (c Change) opensOtherNodes(d *Diagnosis) bool {
+	if c.clusterChanged && (len(d.template.Spec.Volumes) > 0 || d.quotaNamespace != "") {
+		return true
+	}
+	return d.dependsOnPods && c.counters != 0 &&
+		c.counters&c.state.eng.CountersOf(c.state.refreshTemplate(d.template)) != 0
+}
+
+// isOutdated reports whether a pod that has just failed is worth another attempt, because of the other pods of its plan
+// or, with hasChanged, a change during the attempt.
+func (d *Diagnosis) isOutdated(priority int32, hasChanged bool) bool {
+	s := d.state
+	if s == nil {
+		return hasChanged
+	}
+
 	s.lockForSimulation()
 	defer s.endSimulation()
-
-	return s.assumeCopies(d, limit)
+	return (hasChanged || d.dependsOnPods) && s.countPlaceable(d, 1) > 0 || s.countOutranking(d, priority, 1) > 0 ||
+		hasChanged && d.preemption != "" && s.countPreemptionCandidates(d, nil, true, 1) > 0
 }
 
 // countOutranking is countPlaceable for pods that may also take the room that is reserved for nominated pods below
 // their priority. It returns 0 if there is no such room.
 func (s *State) countOutranking(d *Diagnosis, priority int32, limit int) int {
-	s.lockForSimulation()
-	defer s.endSimulation()
-
-	outranked := s.nominatedBelow(priority)
-	if len(outranked) == 0 {
+	if s.eng.LowestNominee() >= priority {
 		return 0
 	}
 
-	for _, p := range outranked {
-		s.assumeNotNominated(p)
-	}
-	return s.assumeCopies(d, limit)
+	defer s.rollbackTo(s.savepoint())
+	s.clearNominationsBelow(priority)
+	return s.countPlaceable(d, limit)
 }
 
-// assumeCopies tentatively places up to limit pods like the diagnosed one, and returns how many are worth an attempt.
-func (s *State) assumeCopies(d *Diagnosis, limit int) (n int) {
+// countPlaceable returns how many more pods like the diagnosed one are worth an attempt, up to limit.
+func (s *State) countPlaceable(d *Diagnosis, limit int) (n int) {
+	defer s.rollbackTo(s.savepoint())
 	for tmpl := s.refreshTemplate(d.template); n < limit && s.eng.ExceededQuota(tmpl) == ""; n++ {
 		// Most waiting pods still fit nowhere. To find that out, SelectNode may need a class for each.
 		if n == 0 && d.quotaNamespace == "" && !s.eng.FitsSomewhere(tmpl) {
@@ -145,37 +154,26 @@ func (s *State) assumeCopies(d *Diagnosis, limit int) (n int) {
 }
 
 // countPreemptionCandidates returns on how many nodes the diagnosed pod could preempt after a change, up to limit.
-// It tries the improved nodes, or all with everywhere.
-func (s *State) countPreemptionCandidates(d *Diagnosis, improved []improvedNode, everywhere bool, limit int) (n int) {
-	if d.preemption == "" || limit <= 0 || len(improved) == 0 && !everywhere {
+// It tries the given nodes, or all with everywhere.
+func (s *State) countPreemptionCandidates(d *Diagnosis, nodes []*engine.Node, everywhere bool, limit int) (n int) {
+	if limit <= 0 || len(nodes) == 0 && !everywhere {
 		return 0
 	}
 
-	s.lockForSimulation()
-	defer s.endSimulation()
-
+	defer s.rollbackTo(s.savepoint())
 	tmpl := s.refreshTemplate(d.template)
-	var nodes []*engine.Node
 	if everywhere {
 		nodes = s.eng.Nodes()
-		s.clearNominations(&engine.Pod{Template: tmpl}, true)
+		s.clearNominationsBelow(tmpl.Spec.Priority)
 		if s.eng.IsSpreadClosed(tmpl) {
 			return 0
 		}
-	} else {
-		for i := range improved {
-			nodes = append(nodes, s.eng.Node(improved[i].Name))
-		}
 	}
 
-	for _, at := range nodes {
-		if at != nil && at.Known && s.eng.CanPreemptOn(tmpl, d.preemption == PreemptWithinBudget, at) {
+	for i := 0; i < len(nodes) && n < limit; i++ {
+		if s.eng.CanPreemptOn(tmpl, d.preemption == PreemptWithinBudget, nodes[i]) {
 			n++
 		}
-		if n == limit {
-			break
-		}
 	}
-
 	return n
 }

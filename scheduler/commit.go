@@ -57,19 +57,13 @@ func (s *State) Commit(plan Plan) (dropped []Dropped, err error) {
 	}
 
 	s.rollbackAll()
-	isStale := plan.state != s || plan.Version != s.changeCount
+	isStale := plan.state != s || plan.version != s.changeCount
 	s.commitReleases(&plan)
-	if !isStale {
-		s.chargeVictims(plan.Evict)
-	}
 
-	var done planProgress
+	// The filters would repeat what Plan has found, but miss the preemptions that a placement has counted on.
+	isChecked := !isStale && slices.Equal(plan.Bind, plan.planned)
 	for _, b := range plan.Bind {
-		// A placement may count on the preemptions before it. Those of a stale plan may yet be dropped.
-		if before := plan.progress[b.Pod]; !isStale {
-			done = s.commitPreemptions(&plan, done, before)
-		}
-		if err := s.commitPlacement(b, &plan); err != nil {
+		if err := s.commitPlacement(b, &plan, isChecked); err != nil {
 			dropped = append(dropped, Dropped{b, err})
 		}
 	}
@@ -79,8 +73,7 @@ func (s *State) Commit(plan Plan) (dropped []Dropped, err error) {
 		dropped = append(dropped, s.dropUnusableNominations(&plan)...)
 	}
 
-	s.chargeVictims(plan.Evict)
-	s.commitPreemptions(&plan, done, plan.currentProgress())
+	s.commitPreemptions(&plan)
 	return dropped, nil
 }
 
@@ -158,7 +151,7 @@ func (s *State) tryNominations(plan *Plan) map[PodRef]error {
 			failed[b.Pod] = err
 			continue
 		}
-		s.clearNominations(p, false)
+		s.assumeNotNominated(p)
 		s.assumeNominated(p, n, b.Device)
 		nominees = append(nominees, p)
 	}
@@ -190,17 +183,14 @@ func (s *State) lookupPlacement(b Placement) (*engine.Pod, *engine.Node, error) 
 	return p, n, nil
 }
 
-// commitPlacement runs the filters again and binds the pod, or returns why it cannot.
-func (s *State) commitPlacement(b Placement, plan *Plan) error {
+// commitPlacement runs the filters again, unless isChecked, and binds the pod, or returns why it cannot.
+func (s *State) commitPlacement(b Placement, plan *Plan, isChecked bool) error {
 	p, n, err := s.lookupPlacement(b)
 	if err != nil {
 		return err
 	}
 
-	standIn, release := s.standInFor(plan, p)
-	fits := s.eng.FitsPlacement(standIn, n, b.Device)
-	release()
-	if !fits || s.eng.ExceededQuotaFor(p) != "" {
+	if !isChecked && (!s.eng.FitsPlacement(p, plan.templateOf(p), n, b.Device) || s.eng.ExceededQuotaFor(p) != "") {
 		return ErrNoRoom
 	}
 
@@ -228,11 +218,7 @@ func (s *State) Fits(ref PodRef) bool {
 	}
 
 	n := s.eng.Node(p.Node)
-	if !n.Known {
-		return false
-	}
-
-	if key := gangKeyOf(p); key != "" && (s.gangs[key] == nil || s.missingMembers(s.gangs[key]) > 0) {
+	if !n.Known || s.isIncomplete(gangKeyOf(p)) {
 		return false
 	}
 
@@ -245,7 +231,7 @@ func (s *State) Fits(ref PodRef) bool {
 	}
 
 	s.assumeRemoved(p)
-	return s.eng.ExceededQuota(p.Template) == "" && s.eng.FitsPlacement(p, n, p.Device)
+	return s.eng.ExceededQuota(p.Template) == "" && s.eng.FitsPlacement(p, p.Template, n, p.Device)
 }
 
 // Unbind reverses a committed placement whose binding failed. If the pod is bound to that node, it becomes pending
@@ -264,16 +250,16 @@ func (s *State) Unbind(b Placement) {
 	next := *p
 	next.Node, next.Nominated = "", b.Node
 	if !p.HasPreempted || !isPending(&next) {
-		s.rebindPod(p, "")
+		s.rebindPod(p, Placement{})
 		return
 	}
 	s.applyMutation(&podMutation{ref: b.Pod, pod: &next})
 }
 
-// rebindPod binds a pod to a node, or unbinds it if node is "".
-func (s *State) rebindPod(p *engine.Pod, node string) {
+// rebindPod binds a pod to a node and a device, or unbinds it for the zero Placement.
+func (s *State) rebindPod(p *engine.Pod, to Placement) {
 	next := *p
-	next.Node, next.Device, next.AssignedAt, next.Nominated = node, 0, 0, ""
+	next.Node, next.Device, next.AssignedAt, next.Nominated = to.Node, to.Device, 0, ""
 	s.applyMutation(&podMutation{ref: podRefOf(p), pod: &next})
 }
 
@@ -285,24 +271,16 @@ func (s *State) lookupVictim(e Eviction) *engine.Pod {
 	return nil
 }
 
-// chargeVictims deducts the evictions from their budgets, unless that is done already.
-func (s *State) chargeVictims(evictions []Eviction) {
-	for _, e := range evictions {
+// commitPreemptions charges the plan's victims to their budgets, marks them as terminating, and stores its nominations.
+func (s *State) commitPreemptions(plan *Plan) {
+	for _, e := range plan.Evict {
 		if p := s.lookupVictim(e); p != nil {
 			s.chargeBudgets(p, true)
 		}
 	}
-}
-
-// commitPreemptions marks the victims of a part of the plan as terminating, and stores its nominations. It returns
-// where the next part begins. All victims must have been charged.
-func (s *State) commitPreemptions(plan *Plan, from, to planProgress) planProgress {
-	// The caller may have shortened or reordered the plan's lists.
-	to.evictions = min(max(from.evictions, to.evictions), len(plan.Evict))
-	to.nominations = min(max(from.nominations, to.nominations), len(plan.Nominate))
 
 	isOverdrawn := func(c engine.BudgetCharge) bool { return c.Left < 0 }
-	for _, e := range plan.Evict[from.evictions:to.evictions] {
+	for _, e := range plan.Evict {
 		if p := s.lookupVictim(e); p != nil {
 			next := *p
 			next.Terminating, next.IsBeyondBudget = true, slices.ContainsFunc(s.eng.BudgetCharges(p), isOverdrawn)
@@ -310,7 +288,7 @@ func (s *State) commitPreemptions(plan *Plan, from, to planProgress) planProgres
 		}
 	}
 
-	for _, b := range plan.Nominate[from.nominations:to.nominations] {
+	for _, b := range plan.Nominate {
 		if p := s.lookupPod(b.Pod); p != nil && isPending(p) {
 			next := *p
 			next.Nominated, next.Device, next.AssignedAt, next.HasPreempted = b.Node, b.Device, plan.now, true
@@ -318,7 +296,6 @@ func (s *State) commitPreemptions(plan *Plan, from, to planProgress) planProgres
 			s.applyMutation(&podMutation{ref: b.Pod, pod: &next})
 		}
 	}
-	return to
 }
 
 // unbindIncompleteGangs reverses Commit's bindings for gangs that ended up below their minimum, because placements were
@@ -331,22 +308,15 @@ func (s *State) unbindIncompleteGangs(plan *Plan, dropped []Dropped) []Dropped {
 
 	incomplete := map[string]bool{}
 	for _, b := range plan.Bind {
-		if !out[b.Pod] && s.lacksPartner(plan, b) {
-			incomplete[gangKeyOf(s.lookupPod(b.Pod))] = true
+		if p := s.lookupPod(b.Pod); !out[b.Pod] && (s.isIncomplete(gangKeyOf(p)) || s.lacksPartner(plan, b)) {
+			incomplete[gangKeyOf(p)] = true
 		}
 	}
 
 	for _, b := range plan.Bind {
-		if p := s.lookupPod(b.Pod); p != nil && !out[b.Pod] && gangKeyOf(p) != "" {
-			key := gangKeyOf(p)
-			if _, known := incomplete[key]; !known {
-				g := s.gangs[key]
-				incomplete[key] = g == nil || s.missingMembers(g) > 0
-			}
-			if incomplete[key] {
-				s.rebindPod(p, "")
-				dropped = append(dropped, Dropped{b, ErrGang})
-			}
+		if p := s.lookupPod(b.Pod); !out[b.Pod] && incomplete[gangKeyOf(p)] {
+			s.rebindPod(p, Placement{})
+			dropped = append(dropped, Dropped{b, ErrGang})
 		}
 	}
 
@@ -368,7 +338,7 @@ func (s *State) noteNewVictims(plan *Plan) {
 
 	for _, b := range plan.Bind {
 		if p := s.lookupPod(b.Pod); p != nil && p.Spec.Gang != "" && p.Spec.Priority < highest {
-			s.events.ImprovedNodes[b.Node] = struct{}{}
+			s.events.NoteImproved(b.Node)
 		}
 	}
 }

@@ -135,6 +135,37 @@ func TestFreshPlansAreCommittedWhole(t *testing.T) {
 				t.Fatalf("seed %d step %d: Commit drops %v of %+v: %v", seed, step, dropped, plan, err)
 			}
 			victims = append(victims, plan.Evict...)
+
+			// Commit has trusted the plan.
+			for _, b := range plan.Bind {
+				n, _ := s.Node(b.Node)
+				for _, ref := range s.PodsOn(b.Node) {
+					p, _ := s.Pod(ref)
+					n.Allocatable["cpu"] -= p.Requests["cpu"]
+				}
+				if p, _ := s.Pod(b.Pod); n.Allocatable["cpu"] < 0 && p.Requests["cpu"] > 0 {
+					t.Fatalf("seed %d step %d: %v overcommits its node", seed, step, b)
+				}
+			}
+		}
+	}
+}
+
+func TestEditedPlanIsChecked(t *testing.T) {
+	for name, edit := range map[string]func(fullNodes, *Plan){
+		"another node": func(_ fullNodes, plan *Plan) { plan.Bind[0].Node = "n0" },
+		"a later version": func(s fullNodes, plan *Plan) {
+			s.setNode("n1", 1)
+			plan.Version = s.Version()
+		},
+	} {
+		s := newFullNodes(t, 1)
+		s.setNode("n1", 8)
+		s.submit("a", 0, "")
+		plan := s.Plan(nil, PlanOptions{})
+		edit(s, &plan)
+		if dropped, err := s.Commit(plan); err != nil || len(dropped) != 1 {
+			t.Errorf("%s: Commit drops %v: %v", name, dropped, err)
 		}
 	}
 }

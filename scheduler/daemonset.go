@@ -39,17 +39,12 @@ func (s *State) DaemonSetPods(pod Pod) []Pod {
 // DaemonSetPod returns the copy that [State.DaemonSetPods] makes for a node, whether or not the template selects that
 // node.
 func DaemonSetPod(template Pod, node string) Pod {
-	return pinDaemonPod(asDaemonTemplate(template), node)
-}
-
-func asDaemonTemplate(template Pod) Pod {
-	p := template.clone()
-	p.DaemonSet, p.Tolerations = template.Name, append(p.Tolerations, daemonTolerations...)
-	return p
+	return pinDaemonPod(compileDaemonSet(template).pod, node)
 }
 
 func compileDaemonSet(template Pod) *compiledSpec {
-	spec := &compiledSpec{pod: asDaemonTemplate(template)}
+	spec := &compiledSpec{pod: template.clone()}
+	spec.pod.DaemonSet, spec.pod.Tolerations = template.Name, append(spec.pod.Tolerations, daemonTolerations...)
 	for _, term := range template.NodeAffinity {
 		var c validator
 		c.checkNodeTerm("", term)

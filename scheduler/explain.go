@@ -3,8 +3,6 @@ package scheduler
 import (
 	"cmp"
 	"fmt"
-	"maps"
-	"slices"
 	"strings"
 
 	"github.com/clusterparts/clusterparts/scheduler/internal/engine"
@@ -53,18 +51,24 @@ type Diagnosis struct {
 	Refused  map[Refusal]int // number of nodes by reason; shared, so do not modify it
 	Feasible int             // number of nodes on which the pod fits
 
+	groupKey
 	state          *State // nil for gangs and caller-made values: any change may help
+	isForWholeGang bool   // all pending members of the pod's gang have failed together
+	template       engine.Template
+	retryAt        int64 // when its nomination times out, in Unix nanoseconds; 0: never
+}
+
+// groupKey is equal for unschedulable pods that benefit from the same changes.
+type groupKey struct {
 	class          string
-	gang           string     // the key of the pod's gang, if it has one
+	gang           string     // the key of the pod's gang; a member may be unable to use the room that it is woken for
 	shortage       string     // set if only a change of that gang can help; see explainShortGang
-	isForWholeGang bool       // all pending members of that gang have failed together
-	unfit          *unfitGang // set if that failure holds for further members
+	unfit          *unfitGang // set if the gang's failure holds for further members
 	quotaNamespace string     // set if that namespace's quota is exhausted
 	dependsOnPods  bool       // feasibility depends on pods on other nodes
-	template       engine.Template
 	preemption     Preemption // set if preemption was tried and found no victims
 	preemptsInTurn bool       // with preemption: its spread lets only a few replicas preempt at a time
-	retryAt        int64      // when its nomination times out, in Unix nanoseconds; 0: never
+	priority       int32      // set only with preemption or a quota
 }
 
 // String returns a summary such as "0/5 nodes: 3 too little cpu, 2 taint role=voter:NoSchedule".
@@ -77,7 +81,7 @@ func (d Diagnosis) String() string {
 	}
 
 	var parts []string
-	for _, r := range slices.SortedFunc(maps.Keys(d.Refused), func(a, b Refusal) int {
+	for _, r := range sortKeys(d.Refused, func(a, b Refusal) int {
 		return cmp.Or(cmp.Compare(d.Refused[b], d.Refused[a]), cmp.Compare(a.Filter, b.Filter),
 			cmp.Compare(a.Detail, b.Detail))
 	}) {
@@ -108,7 +112,52 @@ func (r *Refusal) UnmarshalText(text []byte) error {
 
 // String returns a human-readable reason.
 func (r Refusal) String() string {
-	return engine.Refusal{Filter: string(r.Filter), Detail: r.Detail}.String()
+	key, isMissing := strings.CutPrefix(r.Detail, engine.LacksLabel)
+	if isMissing && (r.Filter == FilterSpread || r.Filter == FilterAffinity) {
+		return "without label " + key + " for the pod's " + string(r.Filter)
+	}
+
+	switch r.Filter {
+	case FilterCordon:
+		return "cordoned"
+	case FilterSelector:
+		if r.Detail == "" {
+			return "ruled out by node affinity"
+		}
+		return "without label " + r.Detail
+	case FilterTaint:
+		return "taint " + r.Detail
+	case FilterCapacity:
+		return "too small in " + r.Detail
+	case FilterResources:
+		return "too little " + r.Detail
+	case FilterPorts:
+		return "host port " + r.Detail + " taken"
+	case FilterSpread:
+		return "too many in one " + r.Detail
+	case FilterAffinity:
+		return "no pod to be near to by " + r.Detail
+	case FilterAnti:
+		return "a pod to keep away from by " + r.Detail
+	case FilterInUse:
+		return "claim or volume " + r.Detail + " in use by another pod"
+	case FilterAttach:
+		return "no more volumes of " + strings.TrimPrefix(r.Detail, AttachLimit)
+	case FilterClaim:
+		return "claim " + r.Detail + " is not there"
+	case FilterZone:
+		return "volume " + r.Detail + " in another zone"
+	case FilterQuota:
+		return "quota of " + r.Detail + " used up"
+	case FilterReserved:
+		return "reserved for a preemptor, such as " + r.Detail
+	case FilterGang:
+		return "of a gang " + r.Detail
+	case FilterVolume, FilterCustom, FilterBudget:
+		return r.Detail
+	default:
+		return string(r.Filter)
+	}
 }
 
 // Explain runs the filters for a pod on all nodes. A bound pod is treated as if it were pending. For an unknown pod,
@@ -136,7 +185,8 @@ func (s *sharedState) treatAsUnscheduled(ref PodRef) *engine.Pod {
 	if p == nil {
 		return nil
 	}
-	s.clearNominations(p, true)
+	s.assumeNotNominated(p)
+	s.clearNominationsBelow(p.Spec.Priority)
 	if p.Node != "" && !p.Finished {
 		s.assumeRemoved(p)
 	}
@@ -224,6 +274,6 @@ func (s *sharedState) quotaDiagnosis(p *engine.Pod, resource string) Diagnosis {
 
 	d := s.diagnoseTemplate(p.Template)
 	d.Refused, d.Feasible = map[Refusal]int{why: d.Nodes}, 0
-	d.quotaNamespace, d.dependsOnPods = p.Labels.Namespace, true
+	d.quotaNamespace, d.dependsOnPods, d.priority = p.Labels.Namespace, true, p.Spec.Priority
 	return d
 }

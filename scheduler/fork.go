@@ -13,7 +13,6 @@ func (s *sharedState) newState(at *version, count uint64) *State {
 		sharedState: s,
 		version:     at,
 		changeCount: count,
-		events:      engine.Events{ImprovedNodes: map[string]struct{}{}},
 
 		changedGangs: map[string]struct{}{},
 		waitingGangs: map[string]struct{}{},

@@ -21,8 +21,8 @@ type Gang struct {
 	Min             int
 
 	// Within lists topology keys, narrowest first, for example rack and then block. The gang goes to the tightest
-	// domain of the first topology in which all its pods fit. If no domain fits, the pods may go anywhere. With
-	// Required, the pods stay pending instead, and do not preempt.
+	// domain of the first topology in which all its pods fit. Later members go to the domains in which it runs. If no
+	// domain fits, the pods may go anywhere. With Required, the pods stay pending instead, and do not preempt.
 	Within   []string
 	Required bool
 }
@@ -68,23 +68,13 @@ func (s *State) SetGang(new Gang) error {
 
 // DeleteGang removes a gang by its Key. An unknown key is not an error.
 func (s *State) DeleteGang(key string) error {
-	s.lockForWrite()
-	defer s.mu.Unlock()
-	if s.gangs[key] != nil {
-		s.applyMutation(gangMutation(key, nil))
-	}
-	return nil
+	return s.applyIf(func() bool { return s.gangs[key] != nil }, gangMutation(key, nil))
 }
 
 // gangMutation sets a gang, or deletes it if g is nil.
 func gangMutation(key string, g *Gang) mutation {
 	return &valueMutation[*Gang]{g, func(s *sharedState, g *Gang) *Gang {
-		old := s.gangs[key]
-		s.gangs[key] = g
-		if g == nil {
-			delete(s.gangs, key)
-		}
-
+		old := swapEntry(s.gangs, key, g)
 		s.doubtGang(key)
 		s.eng.Events.ClusterChanged = true
 		return old
@@ -134,6 +124,11 @@ func (s *sharedState) missingMembers(g *Gang) int {
 	return max(g.Min-s.countPresentMembers(g.Key()), 0)
 }
 
+// isIncomplete reports whether a gang is unknown or below its minimum. It is false for the key of no gang.
+func (s *sharedState) isIncomplete(key string) bool {
+	return key != "" && (s.gangs[key] == nil || s.missingMembers(s.gangs[key]) > 0)
+}
+
 func (s *sharedState) countPresentMembers(key string) int {
 	return len(s.gangMembers[key].running) + s.gangMembers[key].finished
 }
@@ -157,13 +152,13 @@ func (s *sharedState) explainShortGang(key string) string {
 	return ""
 }
 
-// unfitGang is the failure of a whole gang. It holds until the State changes, apart from further pending pods that
+// unfitGang is the failure of a gang's members. It holds until the State changes, apart from further pending pods that
 // cannot help. Otherwise each member that arrives would cost a pass over the others.
 type unfitGang struct {
 	why    Diagnosis
 	opts   PlanOptions             // without Now
 	at     uint64                  // the State's changeCount less its arrivals
-	copies map[engine.Template]int // counts the pending members
+	copies map[engine.Template]int // counts the members that have failed
 }
 
 // lookupUnfitGang returns the failure of a gang if that still holds, or nil.
@@ -178,26 +173,22 @@ func (s *State) lookupUnfitGang(key string) *unfitGang {
 func (s *State) noteArrival(p *engine.Pod) {
 	s.arrivals++
 	key := gangKeyOf(p)
-	if u := s.lookupUnfitGang(key); u == nil || u.copies[p.Template] < s.missingMembers(s.gangs[key]) {
+	if u := s.lookupUnfitGang(key); u == nil || u.copies[p.Template] < max(s.missingMembers(s.gangs[key]), 1) {
 		delete(s.unfitGangs, key)
 	}
 }
 
-// isStillRefused reports whether a diagnosis with a shortage or an unfitGang is current.
+// isStillRefused reports whether a diagnosis has a shortage or an unfitGang that is current.
 func (s *State) isStillRefused(d *Diagnosis) bool {
-	s.lockForWrite()
-	defer s.mu.Unlock()
-	if d.unfit != nil {
-		return d.unfit == s.lookupUnfitGang(d.gang)
-	}
-	return s.explainShortGang(d.gang) == d.shortage
+	return d.unfit != nil && d.unfit == s.lookupUnfitGang(d.gang) ||
+		d.shortage != "" && d.shortage == s.explainShortGang(d.gang)
 }
 
 // orderMembers sorts pending pods of a gang. The most constrained go first, and among those the largest, since small
 // ones can fill the gaps.
 func (s *sharedState) orderMembers(todo []*engine.Pod) []*engine.Pod {
 	// The first pod of a spec stands for all in the count of nodes, which depends on its labels too.
-	slices.SortFunc(todo, func(a, b *engine.Pod) int { return comparePodRefs(podRefOf(a), podRefOf(b)) })
+	slices.SortFunc(todo, comparePods)
 
 	feasible, sizes := s.eng.CountFeasibleNodes(todo), relativeSizes(todo)
 	slices.SortStableFunc(todo, func(a, b *engine.Pod) int {
@@ -257,7 +248,9 @@ func (s *State) planGang(plan *Plan, key string, asked []*engine.Pod, opts PlanO
 	}
 
 	opts.Now = time.Time{} // the plan has it
-	if u := s.lookupUnfitGang(key); u != nil && u.opts == opts && len(s.undo) == 0 {
+	u := s.lookupUnfitGang(key)
+	isUntried := func(p *engine.Pod) bool { return u.copies[p.Template] == 0 }
+	if u != nil && u.opts == opts && len(s.undo) == 0 && !slices.ContainsFunc(asked, isUntried) {
 		refuse(asked, u.why)
 		return
 	}
@@ -282,7 +275,7 @@ func (s *State) planGang(plan *Plan, key string, asked []*engine.Pod, opts PlanO
 		why.isForWholeGang = s.missingMembers(g) > 0
 		s.evictUnfitGang(plan, g, opts)
 		s.planReleaseOf(plan, todo...)
-		if why.isForWholeGang && len(s.undo) == 0 { // otherwise the failure rests on a plan that may be dropped
+		if len(s.undo) == 0 { // otherwise the failure rests on a plan that may be dropped
 			why.unfit = &unfitGang{opts: opts, at: s.changeCount - s.arrivals, copies: map[engine.Template]int{}}
 			why.unfit.why, s.unfitGangs[key] = why, why.unfit
 			for _, p := range todo {
@@ -301,7 +294,7 @@ func (s *sharedState) evictUnfitGang(plan *Plan, g *Gang, opts PlanOptions) {
 
 	savepoint, evictions := s.savepoint(), len(plan.Evict)
 	s.evictIncompleteGang(plan, g, PodRef{})
-	if opts.Preempt != PreemptLower && s.exceedsBudgetSince(savepoint) {
+	if opts.Preempt != PreemptLower && s.exceedsBudget(plan.Evict[evictions:]) {
 		s.rollbackTo(savepoint)
 		plan.Evict = plan.Evict[:evictions]
 	}
@@ -314,7 +307,8 @@ func (s *sharedState) explainUnfitGang(plan *Plan, g *Gang, todo []*engine.Pod, 
 	switch {
 	case g.Required && !slices.ContainsFunc(g.Within, s.anyNodeHasLabel):
 		return "that needs nodes with the label " + strings.Join(g.Within, " or ")
-	case len(g.Within) > 0 && len(s.gangDomains(g.Within[0], todo[:1])) == maxGangDomains:
+	case len(g.Within) > 0 && !todo[0].Spec.HasRunningMembers() &&
+		len(s.gangDomains(g.Within[0], todo[:1])) == maxGangDomains:
 		why += fmt.Sprintf(" in the %d tightest domains", maxGangDomains)
 	case g.Required:
 		why += " in one " + g.Within[len(g.Within)-1]
@@ -366,7 +360,10 @@ func (s *sharedState) placeGang(plan *Plan, g *Gang, todo []*engine.Pod, opts Pl
 		if isTied && mayWait && s.placeAtLeast(plan, gangAttempt{todo: todo, minPods: len(todo)}) {
 			return true
 		}
-		return s.placeAtLeast(plan, gangAttempt{todo: todo, minPods: 1, mayWait: true, stays: isTied, opts: opts})
+
+		// Other members of a running gang fail like single pods, so that only a change that can help wakes them.
+		minPods := int(engine.BoolToInt(isTied))
+		return s.placeAtLeast(plan, gangAttempt{todo: todo, minPods: minPods, mayWait: true, stays: isTied, opts: opts})
 	}
 
 	// As for a single pod, room that is reserved for lower priorities is the last resort.
@@ -374,15 +371,20 @@ func (s *sharedState) placeGang(plan *Plan, g *Gang, todo []*engine.Pod, opts Pl
 		s.placeInTightestDomain(plan, g, todo, s.outrankingDomains)
 }
 
-// placeInTightestDomain places all pending members in one domain. For a Required gang, its minimum will do in the
-// widest topology.
+// placeInTightestDomain places all pending members in one domain, or in those where the gang runs. For a Required gang,
+// its minimum will do in the widest topology.
 func (s *sharedState) placeInTightestDomain(
 	plan *Plan, g *Gang, todo []*engine.Pod,
 	listDomains func(label string, todo []*engine.Pod) [][]*engine.Node,
 ) bool {
 	place := func(label string, minPods int) bool {
+		a := gangAttempt{todo: todo, minPods: minPods, within: label}
+		if todo[0].Spec.HasRunningMembers() {
+			return s.placeAtLeast(plan, a)
+		}
 		return slices.ContainsFunc(listDomains(label, todo[:minPods]), func(nodes []*engine.Node) bool {
-			return s.placeAtLeast(plan, gangAttempt{todo: todo, minPods: minPods, nodes: nodes})
+			a.nodes = nodes
+			return s.placeAtLeast(plan, a)
 		})
 	}
 
@@ -397,25 +399,18 @@ func (s *sharedState) placeInTightestDomain(
 // outrankingDomains is gangDomains without the nominations that the first of the pods outranks.
 func (s *sharedState) outrankingDomains(label string, todo []*engine.Pod) [][]*engine.Node {
 	defer s.rollbackTo(s.savepoint())
-	s.clearNominations(todo[0], true)
+	s.assumeNotNominated(todo[0])
+	s.clearNominationsBelow(todo[0].Spec.Priority)
 	return s.gangDomains(label, todo)
 }
 
-// gangDomains returns the domains of a topology that may fit the pods, tightest first. If members already run, only
-// their domains qualify.
+// gangDomains returns the domains of a topology that may fit the pods, tightest first.
 func (s *sharedState) gangDomains(label string, todo []*engine.Pod) [][]*engine.Node {
 	wanted := map[*engine.Spec]int64{}
 	for _, p := range todo {
 		wanted[p.Spec]++
 	}
 
-	among := map[string]bool{}
-	for p := range s.gangMembers[gangKeyOf(todo[0])].running {
-		if n := s.nodes[p.Node]; n != nil {
-			among[n.Labels[label]] = true
-		}
-	}
-
-	domains := engine.CandidateDomains(s.eng.Nodes(), label, wanted, among)
+	domains := engine.CandidateDomains(s.eng.Nodes(), label, wanted)
 	return domains[:min(len(domains), maxGangDomains)]
 }

@@ -8,11 +8,15 @@ import (
 	"github.com/clusterparts/clusterparts/scheduler/internal/engine"
 )
 
+// maxScannedNodes is the size of a domain up to which each member visits all its nodes, which saves building a class.
+const maxScannedNodes = 64
+
 // gangAttempt is one try at placing members of a gang. Its Plan joins the whole plan only if it succeeds.
 type gangAttempt struct {
 	todo    []*engine.Pod
 	minPods int            // it needs so many, and at least those that the gang lacks
-	nodes   []*engine.Node // nil: any node
+	within  string         // the topology of which the members must share a domain, or ""
+	nodes   []*engine.Node // that domain; nil: one in which the gang runs
 
 	mayWait bool        // members that wait for victims count too
 	stays   bool        // with mayWait: a member that has a usable reservation takes no other room before NominateFor
@@ -78,11 +82,11 @@ func (s *sharedState) placeAtLeast(plan *Plan, a gangAttempt) bool {
 
 	nodes := a.nodes
 	if nodes == nil {
-		nodes = s.eng.Nodes()
+		nodes = s.eng.NodesNearGang(anchor.Template, a.within)
 	}
 	wanted := map[*engine.Spec]int64{failed.Spec: 0}
 	wanted[anchor.Spec] = 1
-	domains := engine.CandidateDomains(nodes, label, wanted, nil)
+	domains := engine.CandidateDomains(nodes, label, wanted)
 	slices.Reverse(domains)
 
 	return slices.ContainsFunc(domains[:min(len(domains), maxAnchorDomains)], func(domain []*engine.Node) bool {
@@ -109,9 +113,13 @@ func (s *sharedState) tryAttempt(plan *Plan, a *gangAttempt) bool {
 	}
 
 	// The Queue would take room outside the domain for a missed change, and keep the member in its backoff for ever.
-	if a.nodes != nil {
+	if a.within != "" {
 		for _, p := range a.failed {
-			why := fmt.Sprintf("whose domain takes no more (%s)", a.Unplaced[podRefOf(p)])
+			own, isDiagnosed := a.Unplaced[podRefOf(p)]
+			if !isDiagnosed {
+				own = s.diagnoseTemplate(p.Template)
+			}
+			why := fmt.Sprintf("whose domain takes no more (%s)", own)
 			a.Unplaced[podRefOf(p)] = s.gangDiagnosis(gangKeyOf(p), why)
 		}
 	}
@@ -124,22 +132,13 @@ func (s *sharedState) tryAttempt(plan *Plan, a *gangAttempt) bool {
 	return true
 }
 
-// standInFor returns the pod to filter nodes with: p, or for a lead of the plan a copy without its required affinity
-// and its reservation. Call release before any other change, and lacksPartner once the lead's gang is placed.
-func (s *sharedState) standInFor(plan *Plan, p *engine.Pod) (standIn *engine.Pod, release func()) {
+// templateOf returns the template to filter nodes with. That of a lead has no required affinity; call lacksPartner
+// once its gang is placed.
+func (plan *Plan) templateOf(p *engine.Pod) engine.Template {
 	if plan.leads[podRefOf(p)] != p.Template { // a lead that has changed since the plan gets no exception
-		return p, func() {}
+		return p.Template
 	}
-
-	savepoint, v := s.savepoint(), exportPod(p)
-	s.clearNominations(p, false)
-	v.PodAffinity = nil
-	tmpl := s.internTemplate(&v)
-	s.eng.RetainTemplate(tmpl)
-	return &engine.Pod{Template: tmpl, Name: p.Name}, func() {
-		s.rollbackTo(savepoint)
-		s.eng.ReleaseTemplate(tmpl)
-	}
+	return p.WithoutAffinity()
 }
 
 // lacksPartner reports whether a placement is that of a lead whose affinity the later members have not met.
@@ -180,14 +179,17 @@ func (s *sharedState) planMember(a *gangAttempt, p *engine.Pod) bool {
 	s.releaseIfUnusable(&a.Plan, p, false) // a gang starts at once, so a member cannot wait for other preemptors
 	a.reserved[nominationOf(p)] = s.isNominated(p)
 
-	nodes, opts, bound := a.nodes, a.opts, len(a.Bind)
+	tmpl, nodes, opts, bound := a.templateOf(p), a.nodes, a.opts, len(a.Bind)
+	if a.within != "" && (nodes == nil || len(nodes) > maxScannedNodes && bound > 0) {
+		tmpl, nodes = s.eng.NearGang(tmpl, a.within), nil
+	}
 	if p == a.anchor {
 		nodes, opts = a.anchorNodes, PlanOptions{}
 	} else if a.stays && s.isNominated(p) && !s.isOverdue(p, a.now) {
 		nodes = []*engine.Node{s.eng.Node(p.Nominated)}
 	}
 	delete(a.Unplaced, podRefOf(p))
-	s.planPod(&a.Plan, p, nodes, opts)
+	s.planPod(&a.Plan, p, tmpl, nodes, opts)
 	if !a.mayWait || p == a.anchor || !s.isNominated(p) {
 		return len(a.Bind) > bound
 	}
@@ -202,14 +204,14 @@ func (s *sharedState) planMember(a *gangAttempt, p *engine.Pod) bool {
 	return true
 }
 
-// canStartAhead reports whether each placed member fits beside the earlier ones alone, as Commit will check. Its spread
-// or affinity may have counted on a member that goes on waiting.
+// canStartAhead reports whether each placed member fits beside the earlier ones alone. Its spread or affinity
+// may have counted on a member that goes on waiting.
 func (s *sharedState) canStartAhead(placed []Placement) bool {
 	defer s.rollbackTo(s.savepoint())
 	for _, b := range slices.Backward(placed) {
 		p, n := s.lookupPod(b.Pod), s.eng.Node(b.Node)
 		s.assumeWithdrawn(p, n, b.Device)
-		if !s.eng.FitsPlacement(p, n, b.Device) {
+		if !s.eng.FitsPlacement(p, p.Template, n, b.Device) {
 			return false
 		}
 	}
@@ -266,7 +268,7 @@ func (s *sharedState) planWaitingMembers(plan *Plan, g *Gang, asked []*engine.Po
 		if s.isNominated(p) && s.hasReservedRoom(p) {
 			a.Unplaced[podRefOf(p)] = s.gangDiagnosis(g.Key(), othersWait)
 		} else {
-			s.planPod(&a.Plan, p, nil, opts)
+			s.planPod(&a.Plan, p, p.Template, nil, opts)
 		}
 	}
 	s.holdBack(&a)

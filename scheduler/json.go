@@ -30,11 +30,7 @@ func (n *Node) UnmarshalJSON(data []byte) error {
 	}
 
 	for _, t := range k.Spec.Taints {
-		taint := Taint{Key: t.Key, Value: t.Value, Effect: Effect(t.Effect)}
-		if t.TimeAdded != nil {
-			taint.Added = *t.TimeAdded
-		}
-		v.Taints = append(v.Taints, taint)
+		v.Taints = append(v.Taints, Taint{Key: t.Key, Value: t.Value, Effect: Effect(t.Effect), Added: t.TimeAdded})
 	}
 
 	if err := v.validateOrSalvage(l); err != nil {
@@ -55,10 +51,7 @@ func (n Node) MarshalJSON() ([]byte, error) {
 	}
 
 	for _, t := range n.Taints {
-		taint := kube.Taint{Key: t.Key, Value: t.Value, Effect: string(t.Effect)}
-		if !t.Added.IsZero() {
-			taint.TimeAdded = &t.Added
-		}
+		taint := kube.Taint{Key: t.Key, Value: t.Value, Effect: string(t.Effect), TimeAdded: t.Added}
 		k.Spec.Taints = append(k.Spec.Taints, taint)
 	}
 
@@ -82,10 +75,9 @@ func (p *Pod) UnmarshalJSON(data []byte) error {
 		Node: k.Spec.NodeName, NodeSelector: labelsOrNil(k.Spec.NodeSelector), Profile: k.Spec.SchedulerName,
 		Terminating: k.Metadata.DeletionTimestamp != nil,
 		Finished:    k.Status.Finished(),
+		Started:     k.Status.StartTime,
 	}
-	if v.Namespace == "" {
-		v.Namespace = "default"
-	}
+	v.Namespace = cmp.Or(v.Namespace, "default")
 
 	if p := k.Spec.PreemptionPolicy; p != "" {
 		v.NoPreemption = kube.ParseEither("spec.preemptionPolicy", p, "Never", "PreemptLowerPriority", &l)
@@ -93,9 +85,6 @@ func (p *Pod) UnmarshalJSON(data []byte) error {
 
 	if k.Spec.SchedulingGroup != nil {
 		v.Gang = k.Spec.SchedulingGroup.PodGroupName
-	}
-	if k.Status.StartTime != nil {
-		v.Started = *k.Status.StartTime
 	}
 	if v.Node == "" {
 		v.Nominated = k.Status.NominatedNodeName
@@ -174,9 +163,7 @@ func (p Pod) MarshalJSON() ([]byte, error) {
 	if p.NoPreemption {
 		k.Spec.PreemptionPolicy = "Never"
 	}
-	if !p.Started.IsZero() {
-		k.Status.StartTime = &p.Started
-	}
+	k.Status.StartTime = p.Started
 
 	for _, t := range p.Tolerations {
 		k.Spec.Tolerations = append(k.Spec.Tolerations, kube.Toleration{
@@ -188,8 +175,11 @@ func (p Pod) MarshalJSON() ([]byte, error) {
 		})
 	}
 
+	k.Metadata.Annotations = map[string]string{}
+	if len(p.Replaces) > 0 {
+		k.Metadata.Annotations[annotationReplaces] = strings.Join(p.Replaces, ",")
+	}
 	encodeShare(&k, p.Share)
-	encodeReplaces(&k, p.Replaces)
 	encodeConstraints(&k.Spec, &p)
 	k.Spec.SetClaims(p.Claims)
 
@@ -209,16 +199,6 @@ func (p Pod) MarshalJSON() ([]byte, error) {
 // annotationReplaces holds Pod.Replaces, for which Kubernetes has no field.
 const annotationReplaces = "clusterparts/replaces"
 
-func encodeReplaces(k *kube.Pod, names []string) {
-	if len(names) == 0 {
-		return
-	}
-	if k.Metadata.Annotations == nil {
-		k.Metadata.Annotations = map[string]string{}
-	}
-	k.Metadata.Annotations[annotationReplaces] = strings.Join(names, ",")
-}
-
 // encodeShare adds a container that requests the fraction of a device, and an annotation with the chosen device.
 func encodeShare(k *kube.Pod, sh Share) {
 	if sh.Milli <= 0 {
@@ -231,7 +211,6 @@ func encodeShare(k *kube.Pod, sh Share) {
 		Resources: kube.Resources{Requests: kube.Quantities{sh.Resource: fraction}},
 	})
 
-	k.Metadata.Annotations = map[string]string{}
 	if sh.Device > 0 {
 		k.Metadata.Annotations[annotationDevice] = strconv.Itoa(int(sh.Device))
 	}

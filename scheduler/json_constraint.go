@@ -55,15 +55,12 @@ func decodeAffinity(a *kube.Affinity, p *Pod, l *[]manifest.Fault) {
 				*l = append(*l, manifest.Fault{Path: pathNodeAffinity, Reason: "required"})
 			}
 			for _, t := range n.Required.NodeSelectorTerms {
-				p.NodeAffinity = append(p.NodeAffinity, NodeTerm{t.MatchExpressions, t.MatchFields})
+				p.NodeAffinity = append(p.NodeAffinity, NodeTerm(t))
 			}
 		}
 
 		for _, t := range n.Preferred {
-			p.PreferNodes = append(p.PreferNodes, PreferredNodes{
-				t.Weight,
-				NodeTerm{t.Preference.MatchExpressions, t.Preference.MatchFields},
-			})
+			p.PreferNodes = append(p.PreferNodes, PreferredNodes{t.Weight, NodeTerm(t.Preference)})
 		}
 	}
 
@@ -155,17 +152,12 @@ func encodeNodeAffinity(p *Pod) *kube.NodeAffinity {
 		if node.Required == nil {
 			node.Required = &kube.NodeTerms{}
 		}
-		node.Required.NodeSelectorTerms = append(node.Required.NodeSelectorTerms, kube.NodeTerm{
-			MatchExpressions: t.Labels,
-			MatchFields:      t.Names,
-		})
+		node.Required.NodeSelectorTerms = append(node.Required.NodeSelectorTerms, kube.NodeTerm(t))
 	}
 
 	for _, t := range p.PreferNodes {
-		node.Preferred = append(node.Preferred, kube.PreferredNodes{
-			Weight:     t.Weight,
-			Preference: kube.NodeTerm{MatchExpressions: t.Term.Labels, MatchFields: t.Term.Names},
-		})
+		preferred := kube.PreferredNodes{Weight: t.Weight, Preference: kube.NodeTerm(t.Term)}
+		node.Preferred = append(node.Preferred, preferred)
 	}
 
 	return &node

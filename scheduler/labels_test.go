@@ -61,9 +61,6 @@ func TestMissingTopologyLabelsAreNamed(t *testing.T) {
 func TestConstantsEqualThoseOfTheEngine(t *testing.T) {
 	for public, private := range map[Filter]string{
 		FilterCordon:    engine.FilterCordon,
-		FilterTaint:     engine.FilterTaint,
-		FilterSelector:  engine.FilterSelector,
-		FilterCustom:    engine.FilterCustom,
 		FilterPorts:     engine.FilterPorts,
 		FilterCapacity:  engine.FilterCapacity,
 		FilterResources: engine.FilterResources,
@@ -75,10 +72,6 @@ func TestConstantsEqualThoseOfTheEngine(t *testing.T) {
 		FilterSpread:    engine.FilterSpread,
 		FilterAffinity:  engine.FilterAffinity,
 		FilterAnti:      engine.FilterAntiAffinity,
-		FilterQuota:     engine.FilterQuota,
-		FilterGang:      engine.FilterGang,
-		FilterBudget:    engine.FilterBudget,
-		AttachLimit:     engine.AttachLimitPrefix,
 	} {
 		if string(public) != private {
 			t.Errorf("%q is %q in the engine", public, private)

@@ -35,18 +35,10 @@ type moveSimulation struct {
 	explains bool                 // the caller wants to know why pods are stuck, which costs a visit to all nodes
 	received map[*engine.Node]int // number of pods moved to each node
 	result   Moves
+	isOver   bool // the last rollback leaves the result alone
 
 	constraints engine.BoundConstraints // nil until a pod is to move
-	made        []madeMove              // one for each of result.Moves
-	penalty     int64                   // by how much they have raised the penalties of all pods
-}
-
-// madeMove has what undoMoves needs to reverse a Move.
-type madeMove struct {
-	pod       *engine.Pod
-	from, to  *engine.Node
-	savepoint int
-	penalty   int64 // before the move
+	penalty     int64                   // by how much the moves have raised the penalties of all pods
 }
 
 // simulateMoves runs f in a simulation and returns the moves that it found.
@@ -63,6 +55,7 @@ func (s *State) simulateMoves(opts MoveOptions, f func(*moveSimulation)) Moves {
 	}
 
 	f(m)
+	m.isOver = true
 	return m.result
 }
 
@@ -73,19 +66,10 @@ func isMovable(p *engine.Pod) bool {
 
 // movablePods returns the pods that must move for a node to be empty, largest first.
 func (m *moveSimulation) movablePods(n *engine.Node) []*engine.Pod {
-	var pods []*engine.Pod
-	for _, p := range n.Pods {
-		if isMovable(p) {
-			pods = append(pods, p)
-		}
-	}
-
+	pods := slices.DeleteFunc(slices.Clone(n.Pods), func(p *engine.Pod) bool { return !isMovable(p) })
 	size := func(p *engine.Pod) int64 { return m.eng.PodSize(p.Spec) }
 	slices.SortFunc(pods, func(a, b *engine.Pod) int {
-		if c := cmp.Compare(size(b), size(a)); c != 0 {
-			return c
-		}
-		return comparePodRefs(podRefOf(a), podRefOf(b))
+		return cmp.Or(cmp.Compare(size(b), size(a)), comparePods(a, b))
 	})
 
 	return pods
@@ -109,7 +93,7 @@ func (m *moveSimulation) tryMove(p *engine.Pod) (why *Diagnosis) {
 	}
 
 	if m.constraints == nil {
-		m.readConstraints()
+		m.constraints = m.eng.ReadBoundConstraints()
 	}
 
 	savepoint, from := m.savepoint(), m.eng.Node(p.Node)
@@ -131,38 +115,21 @@ func (m *moveSimulation) tryMove(p *engine.Pod) (why *Diagnosis) {
 	}
 
 	m.assumePod(p, p.Template, n, device)
-	m.constraints.Account(p, from, -1)
-	m.constraints.Account(p, n, 1)
-	m.made = append(m.made, madeMove{p, from, n, savepoint, m.penalty})
-	m.penalty += m.eng.PenaltyAround(m.constraints, p, n) - before
-
+	m.constraints.Move(p, from, n)
+	gain := before - m.eng.PenaltyAround(m.constraints, p, n)
+	m.penalty -= gain
 	m.received[n]++
 	m.result.Moves = append(m.result.Moves, Move{podRefOf(p), p.Node, n.Name})
-	return nil
-}
 
-// undoMoves takes back all but the first moves.
-func (m *moveSimulation) undoMoves(keep int) {
-	for _, move := range slices.Backward(m.made[keep:]) {
-		m.rollbackTo(move.savepoint)
-		m.constraints.Account(move.pod, move.to, -1)
-		m.constraints.Account(move.pod, move.from, 1)
-		m.received[move.to]--
-		m.penalty = move.penalty
-	}
-	m.made, m.result.Moves = m.made[:keep], m.result.Moves[:keep]
-}
-
-// readConstraints collects the constraints of all bound pods.
-func (m *moveSimulation) readConstraints() {
-	m.constraints = engine.BoundConstraints{}
-	for _, n := range m.eng.Nodes() {
-		for _, p := range n.Pods {
-			if !p.Terminating {
-				m.constraints.Account(p, n, 1)
-			}
+	m.logChange(undoEntry{account: func(int32) {
+		if !m.isOver {
+			m.constraints.Move(p, n, from)
+			m.penalty += gain
+			m.received[n]--
+			m.result.Moves = m.result.Moves[:len(m.result.Moves)-1]
 		}
-	}
+	}})
+	return nil
 }
 
 // selectTarget returns the best node for a pod that was removed from its node. A member of a gang with Required stays
@@ -220,6 +187,7 @@ func (s *State) Consolidate(opts MoveOptions) Moves {
 		}
 
 		all.Emptied = append(all.Emptied, round.Emptied...)
+		all.Moves = slices.Grow(all.Moves, len(round.Moves))
 		for _, m := range round.Moves {
 			if at, twice := last[m.Pod]; twice && !fork.dependsOnOtherPods(m.Pod) {
 				// Merge two moves of one pod into the later one.
@@ -251,9 +219,10 @@ func (s *State) applyMoves(moves Moves) {
 	s.lockForWrite()
 	defer s.mu.Unlock()
 	for _, m := range moves.Moves {
-		s.chargeBudgets(s.lookupPod(m.Pod), true)
-		s.rebindPod(s.lookupPod(m.Pod), m.To)
-		s.lookupPod(m.Pod).HasMoved = true // rebindPod has made a copy
+		next := *s.lookupPod(m.Pod)
+		s.chargeBudgets(&next, true)
+		next.HasMoved = true
+		s.rebindPod(&next, Placement{Node: m.To})
 	}
 }
 
@@ -290,7 +259,7 @@ func (s *State) consolidateOnce(opts MoveOptions) Moves {
 
 // tryEmptyNode moves all pods off a node, or none. Rebalance would reverse moves that raise the penalties.
 func (m *moveSimulation) tryEmptyNode(n *engine.Node) {
-	savepoint, moves, penalty := m.savepoint(), len(m.made), m.penalty
+	savepoint, penalty := m.savepoint(), m.penalty
 	m.assumeCordoned(n)
 	isStuck := slices.ContainsFunc(m.movablePods(n), func(p *engine.Pod) bool { return m.tryMove(p) != nil })
 	if !isStuck && m.penalty <= penalty {
@@ -298,7 +267,6 @@ func (m *moveSimulation) tryEmptyNode(n *engine.Node) {
 		return
 	}
 
-	m.undoMoves(moves)
 	m.rollbackTo(savepoint)
 }
 
@@ -326,7 +294,7 @@ func (m *moveSimulation) rebalancePod(p *engine.Pod, n *engine.Node) (why *Diagn
 	if !fits { // a broken spread or affinity is part of the penalty, since a move can break those of other pods
 		filter := Filter(m.eng.FilterNode(p.Template, n).Filter)
 		mustMove = filter != "" && filter != FilterSpread && filter != FilterAffinity
-	} else if here > m.eng.LeastPenalty(p.Template) {
+	} else if here > 0 && here > m.eng.LeastPenalty(p.Template) {
 		if to, _ := m.selectTarget(p); to != nil {
 			there, _ := m.eng.NodePenalty(p.Template, to)
 			shouldMove = there < here
@@ -338,11 +306,11 @@ func (m *moveSimulation) rebalancePod(p *engine.Pod, n *engine.Node) (why *Diagn
 		return nil
 	}
 
-	moves, penalty := len(m.made), m.penalty
+	penalty := m.penalty
 	why = m.tryMove(p)
 	if why != nil || mustMove || m.penalty < penalty {
 		return why
 	}
-	m.undoMoves(moves)
+	m.rollbackTo(savepoint)
 	return m.blocked("other pods would lose as much as it gains")
 }

@@ -17,9 +17,9 @@ type mutation interface {
 // be empty.
 func (s *State) applyMutation(m mutation) {
 	if change, isPod := m.(*podMutation); isPod {
-		reach := s.doubts.reach | s.reachOf(s.lookupPod(change.ref))
+		next, reach := change.pod, s.doubts.reach|s.reachOf(s.lookupPod(change.ref))
 		m.swapInto(s.sharedState)
-		s.doubts.reach = reach | s.reachOf(s.lookupPod(change.ref))
+		s.doubts.reach = reach | s.reachOf(next)
 	} else {
 		m.swapInto(s.sharedState)
 		s.doubts.reach = engine.AllCounters
@@ -74,16 +74,14 @@ func (m *podMutation) swapInto(s *sharedState) {
 	}
 
 	if old != nil {
-		s.unregisterPod(old)
+		s.accountPod(old, -1)
 		s.eng.ReleaseTemplate(old.Template)
 	}
 
 	// A later swap reverses exactly the last one, whichever other pods use the claims.
 	volumes := m.volumes
 	m.volumes = m.assumed
-	for _, c := range m.assumed {
-		s.binder.forgetBinding(c.Claim)
-	}
+	s.binder.forgetBindings(m.assumed)
 
 	leaves := old != nil && old.Node != "" && !old.Finished && (next == nil || next.Node != old.Node || next.Finished)
 	if leaves && !m.wasApplied {
@@ -96,33 +94,26 @@ func (m *podMutation) swapInto(s *sharedState) {
 		delete(s.lockedBy.released, m.ref)
 	}
 
-	if next == nil {
-		s.pods.Set(m.ref.Namespace, m.ref.Name, nil)
-	} else {
-		s.pods.Set(m.ref.Namespace, m.ref.Name, next)
-		s.registerPod(next)
+	s.pods.Set(m.ref.Namespace, m.ref.Name, next)
+	if next != nil {
+		s.accountPod(next, 1)
 	}
 
-	for _, c := range volumes {
-		s.binder.assumeBinding(c)
-	}
-
+	s.binder.assumeBindings(volumes)
 	m.pod = old
 }
 
 // nodeMutation sets a node, or deletes it if n is nil.
 func nodeMutation(name string, n *Node) mutation {
 	return &valueMutation[*Node]{n, func(s *sharedState, n *Node) *Node {
-		old := s.nodes[name]
+		old := swapEntry(s.nodes, name, n)
 		s.doubtNode(name)
 		delete(s.evictingNodes, name)
 		if n == nil {
-			delete(s.nodes, name)
 			s.eng.DeleteNode(name)
 			return old
 		}
 
-		s.nodes[name] = n
 		if slices.ContainsFunc(n.Taints, func(t Taint) bool { return t.Effect == NoExecute }) {
 			s.evictingNodes[name] = struct{}{}
 		}
@@ -150,11 +141,12 @@ func swapEntry[T any](in map[string]*T, key string, value *T) (old *T) {
 	return old
 }
 
-func deleteFromMap[T any](s *State, in map[string]*T, key string, set func(string, *T) mutation) error {
+// applyIf applies a mutation if a condition holds under the lock. It returns nil, for the Delete methods to return.
+func (s *State) applyIf(holds func() bool, m mutation) error {
 	s.lockForWrite()
 	defer s.mu.Unlock()
-	if in[key] != nil {
-		s.applyMutation(set(key, nil))
+	if holds() {
+		s.applyMutation(m)
 	}
 	return nil
 }

@@ -41,20 +41,16 @@ type Plan struct {
 
 	overdrafts engine.Overdrafts // how far Evict exceeds the budgets
 
-	state *State // the State that made it
-	id    uint64
-	now   int64
+	state   *State // the State that made it
+	id      uint64
+	planned []Placement // a copy of Bind, which the caller may change
+	version uint64      // likewise of Version
+	now     int64
 
 	reservedVolumes map[PodRef][]VolumeChoice  // what the preemptors held when a pod's volumes were chosen
 	startedGangs    map[string]bool            // the gangs with a member in Bind
-	progress        map[PodRef]planProgress    // when each pod was placed, unless nothing was preempted before
 	leads           map[PodRef]engine.Template // the members that are placed before the partners of their affinity
 }
-
-// planProgress is a length of Plan.Evict and one of Plan.Nominate.
-type planProgress struct{ evictions, nominations int }
-
-func (p *Plan) currentProgress() planProgress { return planProgress{len(p.Evict), len(p.Nominate)} }
 
 // Plan chooses nodes for the given pods, or for all pending pods if pods is nil. Higher priorities go first; pods of
 // equal priority keep the given order (for nil, by namespace and name). Pods that are not pending are skipped. A
@@ -64,12 +60,15 @@ func (s *State) Plan(pods []PodRef, opts PlanOptions) Plan {
 	s.lockForSimulation()
 	defer s.mu.Unlock() // not endSimulation: the plan stays applied, for Commit
 
-	clear(s.simulatedEvents.ImprovedNodes)
 	s.simulatedEvents.ClusterChanged, s.simulatedEvents.Counters = false, 0
 	s.lastPlanID++
 	plan := Plan{Version: s.changeCount, Unplaced: map[PodRef]Diagnosis{}, state: s, id: s.lastPlanID}
-	plan.reservedVolumes, plan.progress = map[PodRef][]VolumeChoice{}, map[PodRef]planProgress{}
-	plan.startedGangs, plan.leads = map[string]bool{}, map[PodRef]engine.Template{}
+	if s.claimsRequired {
+		plan.reservedVolumes = map[PodRef][]VolumeChoice{}
+	}
+	if len(s.gangMembers) > 0 {
+		plan.startedGangs, plan.leads = map[string]bool{}, map[PodRef]engine.Template{}
+	}
 	if opts.Preempt != PreemptLower && opts.Preempt != PreemptWithinBudget {
 		opts.Preempt = ""
 	}
@@ -87,28 +86,22 @@ func (s *State) Plan(pods []PodRef, opts PlanOptions) Plan {
 	}
 
 	for _, p := range todo {
-		bound, before := len(plan.Bind), plan.currentProgress()
 		if key := gangKeyOf(p); key == "" {
 			s.releaseIfUnusable(&plan, p, true)
-			s.planPod(&plan, p, nil, opts)
+			s.planPod(&plan, p, p.Template, nil, opts)
 		} else if members, isFirst := asked[key]; isFirst {
 			delete(asked, key)
 			s.planGang(&plan, key, members, opts)
 		}
-
-		if before != (planProgress{}) {
-			for _, b := range plan.Bind[bound:] {
-				plan.progress[b.Pod] = before
-			}
-		}
 	}
 
-	plan.overdrafts = s.listOverdrafts(plan.Evict)
+	plan.overdrafts, plan.planned, plan.version = s.listOverdrafts(plan.Evict), slices.Clone(plan.Bind), plan.Version
 	return plan
 }
 
-// planPod binds a pod to one of the given nodes (nil: any node), or else lets it preempt.
-func (s *sharedState) planPod(plan *Plan, p *engine.Pod, nodes []*engine.Node, opts PlanOptions) {
+// planPod binds a pod to one of the given nodes (nil: any node), or else lets it preempt. If tmpl is not the pod's
+// own, but has other constraints, the pod only looks for free room and may fail without a diagnosis.
+func (s *sharedState) planPod(plan *Plan, p *engine.Pod, tmpl engine.Template, nodes []*engine.Node, opts PlanOptions) {
 	if resource := s.eng.ExceededQuotaFor(p); resource != "" {
 		plan.Unplaced[podRefOf(p)] = s.quotaDiagnosis(p, resource)
 		return
@@ -117,14 +110,15 @@ func (s *sharedState) planPod(plan *Plan, p *engine.Pod, nodes []*engine.Node, o
 	volumes, volumeHolder := s.findReservedVolumes(p)
 	savepoint := s.savepoint()
 	s.assumeVolumes(volumes)
-	standIn, release := s.standInFor(plan, p)
-	n, device, domainHolder := s.selectNode(standIn, nodes)
-	release()
+	n, device, domainHolder := s.selectNode(p, tmpl, nodes)
 	s.rollbackTo(savepoint)
 
 	if n != nil {
-		s.clearNominations(p, false)
+		s.assumeNotNominated(p)
 		s.planBinding(plan, p, n, device, volumes)
+		return
+	}
+	if tmpl != p.Template {
 		return
 	}
 
@@ -148,41 +142,44 @@ func (s *sharedState) planBinding(plan *Plan, p *engine.Pod, n *engine.Node, dev
 
 	plan.Bind = append(plan.Bind, Placement{podRefOf(p), n.Name, device})
 	plan.Volumes = append(plan.Volumes, volumes...)
-	s.assumePodWithVolumes(p, p.Template, n, device, volumes)
+	s.assumeVolumes(volumes)
+	s.assumePod(p, p.Template, n, device)
 }
 
 // selectNode returns the best of the given nodes (nil: any node) for a pod. What is reserved for nominated pods of
 // lower priority is used only as a last resort. If there is no node, holder may be a preemptor that closes some to the
 // pod. The caller rolls back the nominations that selectNode clears.
 func (s *sharedState) selectNode(
-	p *engine.Pod, nodes []*engine.Node,
+	p *engine.Pod, tmpl engine.Template, nodes []*engine.Node,
 ) (n *engine.Node, device int32, holder *engine.Pod) {
 	own := s.eng.Node(p.Nominated)
 	isMemberWithRoom := s.isNominated(p) && gangKeyOf(p) != "" && (nodes == nil || slices.Contains(nodes, own))
-	s.clearNominations(p, false)
+	s.assumeNotNominated(p)
 
 	// Members that wait for the rest of their gang could otherwise trade places in each plan.
 	if isMemberWithRoom && own.Known {
-		n, _, _ = s.selectUnreservedNode(p, []*engine.Node{own})
-		if n != nil && s.eng.FitsPlacement(p, n, p.Device) {
+		n, _, _ = s.selectUnreservedNode(tmpl, []*engine.Node{own})
+		if n != nil && s.eng.FitsPlacement(p, tmpl, n, p.Device) {
 			return n, p.Device, nil
 		}
 	}
 
-	n, device, holder = s.selectUnreservedNode(p, nodes)
+	n, device, holder = s.selectUnreservedNode(tmpl, nodes)
 	if n != nil || s.eng.LowestNominee() >= p.Spec.Priority {
 		return n, device, holder
 	}
 
-	s.clearNominations(p, true)
-	return s.selectUnreservedNode(p, nodes)
+	s.clearNominationsBelow(p.Spec.Priority)
+	return s.selectUnreservedNode(tmpl, nodes)
 }
 
 // selectUnreservedNode is selectNode beside all current nominations.
-func (s *sharedState) selectUnreservedNode(p *engine.Pod, nodes []*engine.Node) (*engine.Node, int32, *engine.Pod) {
-	reserved := s.eng.FindReservedDomains(p.Template)
+func (s *sharedState) selectUnreservedNode(
+	tmpl engine.Template, nodes []*engine.Node,
+) (*engine.Node, int32, *engine.Pod) {
+	reserved := s.eng.FindReservedDomains(tmpl)
 	if nodes == nil {
-		n, device := s.eng.SelectNode(p.Template)
+		n, device := s.eng.SelectNode(tmpl)
 		if n == nil || !reserved.Contains(n) {
 			return n, device, reserved.Holder
 		}
@@ -192,27 +189,17 @@ func (s *sharedState) selectUnreservedNode(p *engine.Pod, nodes []*engine.Node) 
 	if reserved.Holder != nil {
 		nodes = slices.DeleteFunc(slices.Clone(nodes), reserved.Contains)
 	}
-	n, device := s.eng.SelectNodeAmong(p.Template, nodes)
+	n, device := s.eng.SelectNodeAmong(tmpl, nodes)
 	return n, device, reserved.Holder
 }
 
-// clearNominations tentatively clears the pod's nomination and, if lower is set, those of all pods of lower priority.
-func (s *sharedState) clearNominations(p *engine.Pod, lower bool) {
-	if s.isNominated(p) {
+// clearNominationsBelow tentatively clears the nominations of all pods below a priority.
+func (s *sharedState) clearNominationsBelow(priority int32) {
+	lower := s.eng.NomineesBelow(priority)
+	slices.SortFunc(lower, comparePods)
+	for _, p := range lower {
 		s.assumeNotNominated(p)
 	}
-	if lower {
-		for _, o := range s.nominatedBelow(p.Spec.Priority) {
-			s.assumeNotNominated(o)
-		}
-	}
-}
-
-// nominatedBelow returns the nominated pods below a priority, sorted by namespace and name.
-func (s *sharedState) nominatedBelow(below int32) []*engine.Pod {
-	list := s.eng.NomineesBelow(below)
-	slices.SortFunc(list, func(a, b *engine.Pod) int { return comparePodRefs(podRefOf(a), podRefOf(b)) })
-	return list
 }
 
 func (s *sharedState) pendingPods(refs []PodRef) []*engine.Pod {
@@ -225,13 +212,10 @@ func (s *sharedState) pendingPods(refs []PodRef) []*engine.Pod {
 		slices.SortFunc(refs, comparePodRefs)
 	}
 
-	seen, pods := make(map[*engine.Pod]struct{}, len(refs)), make([]*engine.Pod, 0, len(refs))
+	seen, pods := make(map[*engine.Pod]bool, len(refs)), make([]*engine.Pod, 0, len(refs))
 	for _, ref := range refs {
-		if p := s.lookupPod(ref); p != nil && isPending(p) {
-			if _, twice := seen[p]; !twice {
-				seen[p] = struct{}{}
-				pods = append(pods, p)
-			}
+		if p := s.lookupPod(ref); p != nil && isPending(p) && !seen[p] {
+			seen[p], pods = true, append(pods, p)
 		}
 	}
 

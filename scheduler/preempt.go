@@ -79,7 +79,7 @@ func (s *sharedState) planPreemption(
 		why.retryAfterAnyChange() // the Queue would take that node for a candidate
 	}
 
-	why.preemption = mode
+	why.preemption, why.priority = mode, p.Spec.Priority
 	why.preemptsInTurn = why.state != nil && gangKeyOf(p) == "" && s.eng.SpreadsInTurn(p.Template)
 }
 
@@ -106,7 +106,8 @@ func (s *sharedState) findVictims(
 	p *engine.Pod, mode Preemption, reservedVolumes []VolumeChoice, isExcluded func(*engine.Node) bool,
 ) (*engine.Node, []*engine.Pod) {
 	defer s.rollbackTo(s.savepoint())
-	s.clearNominations(p, true)
+	s.assumeNotNominated(p)
+	s.clearNominationsBelow(p.Spec.Priority)
 	s.assumeVolumes(reservedVolumes)
 
 	reserved := s.eng.FindReservedDomains(p.Template)
@@ -121,7 +122,7 @@ func (s *sharedState) tryPreemption(
 	plan *Plan, p *engine.Pod, n *engine.Node, victims []*engine.Pod, mode Preemption,
 ) bool {
 	savepoint, evictions := s.savepoint(), len(plan.Evict)
-	s.clearNominations(p, false)
+	s.assumeNotNominated(p)
 	for _, v := range victims {
 		s.planEviction(plan, v, podRefOf(p))
 	}
@@ -141,7 +142,7 @@ func (s *sharedState) tryPreemption(
 		key := gangKeyOf(v)
 		return plan.startedGangs[key] && s.missingMembers(s.gangs[key]) > 0 || s.eng.IsNeededByPreemptor(v, p)
 	}
-	violatesBudget := mode == PreemptWithinBudget && s.exceedsBudgetSince(savepoint)
+	violatesBudget := mode == PreemptWithinBudget && s.exceedsBudget(plan.Evict[evictions:])
 	if violatesBudget || slices.ContainsFunc(plan.Evict[evictions:], isNeeded) {
 		s.rollbackTo(savepoint)
 		plan.Evict = plan.Evict[:evictions]
@@ -159,7 +160,7 @@ func (s *sharedState) evictIncompleteGang(plan *Plan, g *Gang, preemptor PodRef)
 	}
 
 	rest := s.runningMembers(g.Key())
-	slices.SortFunc(rest, func(a, b *engine.Pod) int { return comparePodRefs(podRefOf(a), podRefOf(b)) })
+	slices.SortFunc(rest, comparePods)
 	for _, o := range rest {
 		s.planEviction(plan, o, preemptor)
 	}
@@ -171,4 +172,9 @@ func (s *sharedState) planEviction(plan *Plan, v *engine.Pod, preemptor PodRef) 
 		plan.Evict = append(plan.Evict, Eviction{podRefOf(v), v.Node, preemptor})
 	}
 	s.assumePreempted(v)
+}
+
+// exceedsBudget reports whether one of these planned evictions exceeds a disruption budget.
+func (s *sharedState) exceedsBudget(evictions []Eviction) bool {
+	return slices.ContainsFunc(evictions, func(e Eviction) bool { return s.eng.ExceedsBudget(s.lookupPod(e.Pod)) })
 }

@@ -139,8 +139,7 @@ func (s *State) withoutIncompleteGangs(pods []PodRef, additions []Addition) (res
 	incomplete := map[string]bool{}
 	for _, a := range additions {
 		for _, ref := range a.Pods {
-			key := gangKeyOf(s.lookupPod(ref))
-			if key != "" && (s.gangs[key] == nil || s.missingMembers(s.gangs[key]) > 0) {
+			if key := gangKeyOf(s.lookupPod(ref)); s.isIncomplete(key) {
 				incomplete[key] = true
 			}
 		}

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/validation"
 	"github.com/clusterparts/clusterparts/scheduler/internal/engine"
 )
 
@@ -49,9 +50,7 @@ type nodeCandidate struct {
 }
 
 func (u *scaleUp) addNodesFor(pods []PodRef) error {
-	if err := u.placeOnExistingNodes(pods); err != nil {
-		return err
-	}
+	u.placeOnExistingNodes(pods)
 	if err := u.offerMissingDomains(); err != nil {
 		return err
 	}
@@ -71,29 +70,22 @@ func (u *scaleUp) addNodesFor(pods []PodRef) error {
 		if err != nil {
 			return err
 		}
-
-		if err := u.placeUnblockedPods(); err != nil {
-			return err
-		}
+		u.placeUnblockedPods()
 	}
 
 	return nil
 }
 
-func (u *scaleUp) placeOnExistingNodes(pods []PodRef) error {
+func (u *scaleUp) placeOnExistingNodes(pods []PodRef) {
 	plan := u.fork.Plan(pods, PlanOptions{})
-	if _, err := u.fork.Commit(plan); err != nil {
-		return err
-	}
+	_, _ = u.fork.Commit(plan) // the plan comes from this State, which has not changed
 
 	u.fork.lockForWrite()
-	unplaced := slices.AppendSeq([]PodRef{}, maps.Keys(plan.Unplaced))
-	slices.SortFunc(unplaced, comparePodRefs)
-
+	unplaced := append([]PodRef{}, sortKeys(plan.Unplaced, comparePodRefs)...) // nil would stand for all pods
 	u.groupIntoRuns(u.fork.pendingPods(unplaced))
 	u.fork.mu.Unlock()
 
-	return u.placeUnblockedPods()
+	u.placeUnblockedPods()
 }
 
 // groupIntoRuns sets left, runOf and least. The fork must be locked.
@@ -136,15 +128,13 @@ func (u *scaleUp) isFull(n *engine.Node) bool {
 
 // placeUnblockedPods tries the remaining pods on all nodes again: a pod in one zone makes room in the others under a
 // spread.
-func (u *scaleUp) placeUnblockedPods() error {
+func (u *scaleUp) placeUnblockedPods() {
 	for {
 		plan := u.fork.Plan(u.podsWorthAnotherPlan(), PlanOptions{})
 		if len(plan.Bind) == 0 {
-			return nil
+			return
 		}
-		if err := u.bindPlacements(plan.Bind); err != nil {
-			return err
-		}
+		u.bindPlacements(plan.Bind)
 	}
 }
 
@@ -167,13 +157,12 @@ func (u *scaleUp) podsWorthAnotherPlan() []PodRef {
 }
 
 // bindPlacements bypasses Commit, which would not let a gang grow node by node.
-func (u *scaleUp) bindPlacements(binds []Placement) error {
+func (u *scaleUp) bindPlacements(binds []Placement) {
+	u.fork.lockForWrite()
+	defer u.fork.mu.Unlock()
+
 	for _, b := range binds {
-		p, _ := u.fork.Pod(b.Pod)
-		p.Node, p.Share.Device = b.Node, b.Device
-		if err := u.fork.SetPod(p); err != nil {
-			return err
-		}
+		u.fork.rebindPod(u.fork.lookupPod(b.Pod), b)
 		if i, added := u.shapeOf[b.Node]; added {
 			u.additions[i].Pods = append(u.additions[i].Pods, b.Pod)
 		}
@@ -181,7 +170,6 @@ func (u *scaleUp) bindPlacements(binds []Placement) error {
 	}
 
 	u.left = slices.DeleteFunc(u.left, func(run *replicaRun) bool { return len(run.pods) == 0 })
-	return nil
 }
 
 func (u *scaleUp) addCandidate(c nodeCandidate) error {
@@ -192,7 +180,8 @@ func (u *scaleUp) addCandidate(c nodeCandidate) error {
 	a.Shape, a.Count, a.Price = shape.Node.Name, a.Count+1, a.Price+shape.Price
 	u.shapeOf[c.node.Name] = c.shape
 	u.withdrawOffers(func(d spreadDomain) bool { return d.containsNode(&c.node) })
-	return u.bindPlacements(c.binds)
+	u.bindPlacements(c.binds)
+	return nil
 }
 
 // bestCandidate returns a candidate without binds if no shape helps.
@@ -243,8 +232,7 @@ func (u *scaleUp) fillCandidate(trial *State, c *nodeCandidate) {
 func (u *scaleUp) assumeRun(trial *State, run *replicaRun, node *engine.Node, c *nodeCandidate) int {
 	for i, ref := range run.pods {
 		p := trial.lookupPod(ref)
-		device, ok := trial.eng.FitsWithoutClass(p.Template, node)
-		if !ok || trial.eng.ExceededQuota(p.Template) != "" {
+		if trial.eng.FilterNode(p.Template, node) != (engine.Refusal{}) || trial.eng.ExceededQuota(p.Template) != "" {
 			return i
 		}
 
@@ -252,6 +240,7 @@ func (u *scaleUp) assumeRun(trial *State, run *replicaRun, node *engine.Node, c 
 			c.penalty, _ = trial.eng.NodePenalty(p.Template, node)
 		}
 
+		device := node.DeviceFor(p.Spec)
 		trial.assumePod(p, p.Template, node, device)
 		c.binds = append(c.binds, Placement{ref, node.Name, device})
 	}
@@ -272,10 +261,7 @@ func (s *State) newNodeOfShape(shape Node, index int) Node {
 		}
 	}
 
-	if n.Labels == nil {
-		n.Labels = clusterparts.Labels{}
-	}
-
-	n.Labels[clusterparts.LabelHostname] = n.Name
+	delete(n.Labels, clusterparts.LabelHostname)
+	n.Labels = validation.DefaultHostname(n.Name, n.Labels)
 	return n
 }

@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 
 	"github.com/clusterparts/clusterparts/internal/manifest"
 	"github.com/clusterparts/clusterparts/scheduler/internal/kube"
@@ -31,9 +32,7 @@ func (r *Resources) UnmarshalJSON(data []byte) error {
 
 	var l []manifest.Fault
 	out := Resources{}
-	for name, v := range q.Parse("", &l) {
-		out[name] = v
-	}
+	maps.Copy(out, q.Parse("", &l))
 
 	var errs []error
 	for _, f := range l {

@@ -1,7 +1,6 @@
 package scheduler
 
 import (
-	"cmp"
 	"container/heap"
 	"slices"
 	"time"
@@ -28,58 +27,18 @@ type QueueConfig struct {
 // Among equivalent pods, a change wakes only as many as fit on the changed nodes, in queue order. If a woken pod is
 // deleted before its attempt, the next waiting pod is woken instead.
 type Queue struct {
-	cfg            QueueConfig
-	seq            uint64 // counts arrivals
-	pods           map[PodRef]*queuedPod
-	active         podHeap // ready to be tried
-	backoff        podHeap // waiting only for their backoff to expire
-	unschedulable  map[groupKey]*unschedulableGroup
-	inFlight       int            // pods returned by Next whose outcome has not been reported
-	inFlightEvents []improvedNode // changes while pods were in flight, oldest first
-	compactedLen   int            // length of inFlightEvents after the last compaction
-	eventSeq       uint64         // sequence number of the last change while pods were in flight
-	woken          uint64
-	wakeups        map[groupKey]int     // pods with awaitsRoom, by group
-	timeouts       []*nominationTimeout // of pods that wait for victims, earliest first
-	wokenPriority  int32                // no pod that is woken and in its backoff has a higher one
-	epoch          uint64               // the anti-affinity epoch at which the groups were formed
-}
-
-// groupKey is equal for unschedulable pods that benefit from the same changes.
-type groupKey struct {
-	class          string
-	gang           string // a member may be unable to use the room that it is woken for
-	shortage       string
-	unfit          *unfitGang
-	quotaNamespace string
-	dependsOnPods  bool
-	preemption     Preemption
-	preemptsInTurn bool
-	priority       int32 // set only with preemption or a quota
-}
-
-func (d *Diagnosis) groupKey() groupKey {
-	id := groupKey{
-		class:          d.class,
-		gang:           d.gang,
-		shortage:       d.shortage,
-		unfit:          d.unfit,
-		quotaNamespace: d.quotaNamespace,
-		dependsOnPods:  d.dependsOnPods,
-		preemption:     d.preemption,
-		preemptsInTurn: d.preemptsInTurn,
-	}
-	if d.preemption != "" || d.quotaNamespace != "" {
-		id.priority = d.template.Spec.Priority
-	}
-
-	return id
-}
-
-// nominationTimeout schedules a retry of a preemptor, even if nothing changes.
-type nominationTimeout struct {
-	pod     *queuedPod
-	retryAt int64
+	cfg           QueueConfig
+	seq           uint64 // counts arrivals
+	pods          map[PodRef]*queuedPod
+	active        podHeap // ready to be tried
+	backoff       podHeap // waiting only for their backoff to expire
+	unschedulable map[groupKey]*unschedulableGroup
+	timeouts      podHeap // the unschedulable pods that wait for victims, which are retried even if nothing changes
+	eventSeq      uint64  // counts changes
+	woken         uint64
+	wakeups       map[groupKey]int // pods with awaitsRoom, by group
+	wokenPriority int32            // no pod that is woken and in its backoff has a higher one
+	epoch         uint64           // the anti-affinity epoch at which the groups were formed
 }
 
 // unschedulableGroup holds the waiting pods with one groupKey.
@@ -95,11 +54,10 @@ type queuedPod struct {
 	priority        int32
 	seq             uint64
 	subQueue        subQueue
-	index           int // in its podHeap
+	index           [2]int // in the podHeap of its subQueue, and in Queue.timeouts
 	attempts        int
 	backoffExpiry   time.Time
 	diagnosis       Diagnosis // of the last failed attempt
-	timeoutAt       int64     // of its entry in Queue.timeouts; 0: none
 	hasWakeup       bool      // a change woke it, and it has not been tried since
 	awaitsRoom      bool      // hasWakeup, and Next has not returned it; a plan may have placed it after that
 	woken           bool      // in its backoff: it came there by a change, and not by a failed attempt
@@ -137,6 +95,7 @@ func NewQueue(cfg QueueConfig) (*Queue, error) {
 	return &Queue{
 		cfg: cfg, pods: map[PodRef]*queuedPod{},
 		active: podHeap{less: byPriorityAndArrival}, backoff: podHeap{less: byBackoffExpiry},
+		timeouts:      podHeap{less: byTimeout, slot: 1},
 		unschedulable: map[groupKey]*unschedulableGroup{}, wakeups: map[groupKey]int{},
 	}, nil
 }
@@ -171,7 +130,8 @@ func (q *Queue) Add(ref PodRef, priority int32, retry bool) {
 // Delete removes a pod that was deleted, or bound by another scheduler. Unknown pods are ignored.
 func (q *Queue) Delete(ref PodRef) {
 	if e := q.pods[ref]; e != nil {
-		q.removePod(e)
+		q.leaveSubQueue(e)
+		delete(q.pods, ref)
 		q.passWakeupOn(e)
 	}
 }
@@ -179,14 +139,10 @@ func (q *Queue) Delete(ref PodRef) {
 // Done removes a pod after a successful attempt. Unlike Delete, Done does not wake another pod in its place.
 func (q *Queue) Done(ref PodRef) {
 	if e := q.pods[ref]; e != nil {
-		q.removePod(e)
+		q.leaveSubQueue(e)
+		delete(q.pods, ref)
 		q.setWakeup(e, false)
 	}
-}
-
-func (q *Queue) removePod(e *queuedPod) {
-	q.leaveSubQueue(e)
-	delete(q.pods, e.ref)
 }
 
 // setWakeup sets e.hasWakeup and returns the old value.
@@ -202,7 +158,7 @@ func (q *Queue) setAwaitsRoom(e *queuedPod, awaits bool) {
 	}
 
 	e.awaitsRoom = awaits
-	id := e.diagnosis.groupKey()
+	id := e.diagnosis.groupKey
 	q.wakeups[id] += int(2*engine.BoolToInt(awaits) - 1)
 	if q.wakeups[id] == 0 {
 		delete(q.wakeups, id)
@@ -214,33 +170,9 @@ func (q *Queue) passWakeupOn(e *queuedPod) {
 	if !q.setWakeup(e, false) {
 		return
 	}
-	if g := q.unschedulable[e.diagnosis.groupKey()]; g != nil {
+	if g := q.unschedulable[e.diagnosis.groupKey]; g != nil {
 		q.wakeGroup(g, 1)
 	}
-}
-
-func (q *Queue) addTimeout(e *queuedPod, retryAt int64) {
-	i, _ := slices.BinarySearchFunc(q.timeouts, retryAt+1, func(w *nominationTimeout, at int64) int {
-		return cmp.Compare(w.retryAt, at)
-	})
-	q.timeouts = slices.Insert(q.timeouts, i, &nominationTimeout{e, retryAt})
-	e.timeoutAt = retryAt
-}
-
-// nextTimeout returns the earliest nomination timeout that still applies, or nil.
-func (q *Queue) nextTimeout() *nominationTimeout {
-	for len(q.timeouts) > 0 {
-		w := q.timeouts[0]
-		if w.pod.subQueue == inUnschedulable && w.pod.diagnosis.retryAt == w.retryAt {
-			return w
-		}
-
-		if w.pod.timeoutAt == w.retryAt { // a pod that was woken early needs it again if it fails
-			w.pod.timeoutAt = 0
-		}
-		q.timeouts = q.timeouts[1:]
-	}
-	return nil
 }
 
 // Next returns the next pod to try; ok is false if none is ready. The caller must report the outcome with Failed,
@@ -250,8 +182,8 @@ func (q *Queue) Next(now time.Time) (ref PodRef, ok bool) {
 		q.moveToSubQueue(q.backoff.items[0], inActive)
 	}
 
-	for w := q.nextTimeout(); w != nil && w.retryAt <= now.UnixNano(); w = q.nextTimeout() {
-		q.moveToSubQueue(w.pod, inActive)
+	for len(q.timeouts.items) > 0 && q.timeouts.items[0].diagnosis.retryAt <= now.UnixNano() {
+		q.moveToSubQueue(q.timeouts.items[0], inActive)
 	}
 
 	if len(q.active.items) == 0 {
@@ -292,34 +224,13 @@ func (q *Queue) Failed(ref PodRef, why Diagnosis, now time.Time) {
 		e.poppedAtEvent, e.updatedInFlight = q.eventSeq, false
 	}
 
-	missed := e.updatedInFlight || why.Feasible > 0 // with a feasible node, only the order of events kept it out
-	missed = missed || (why.shortage != "" || why.isForWholeGang) && q.eventSeq > e.poppedAtEvent
-	if why.dependsOnPods {
-		missed = missed || why.state.countPlaceable(&why, 1) > 0
-	} else {
-		for i := len(q.inFlightEvents) - 1; i >= 0 && !missed && q.inFlightEvents[i].seq > e.poppedAtEvent; i-- {
-			missed = why.state == nil || q.inFlightEvents[i].CountFitting(why.template.Spec) > 0
-		}
-	}
-
-	first, _ := slices.BinarySearchFunc(q.inFlightEvents, e.poppedAtEvent+1, func(v improvedNode, seq uint64) int {
-		return cmp.Compare(v.seq, seq)
-	})
-
-	if !missed && why.state != nil {
-		missed = q.eventSeq > e.poppedAtEvent &&
-			why.state.countPreemptionCandidates(&why, q.inFlightEvents[first:], why.dependsOnPods, 1) > 0 ||
-			why.state.countOutranking(&why, e.priority, 1) > 0
-	}
-	if e.diagnosis.groupKey() != why.groupKey() { // its wakeup was meant for its old group
+	// With a feasible node, only the order of events has kept it out.
+	missed := e.updatedInFlight || why.Feasible > 0 || why.isOutdated(e.priority, q.eventSeq > e.poppedAtEvent)
+	if e.diagnosis.groupKey != why.groupKey { // its wakeup was meant for its old group
 		q.passWakeupOn(e)
 	}
 
 	q.setWakeup(e, false)
-	if why.retryAt != 0 && why.retryAt != e.timeoutAt {
-		q.addTimeout(e, why.retryAt)
-	}
-
 	e.diagnosis, e.backoffExpiry = why, now.Add(q.backoffDuration(e.attempts))
 	q.setWakeup(e, missed)
 	e.attempts++
@@ -352,10 +263,11 @@ func (q *Queue) Event(c Change) {
 	if c.state == nil {
 		return
 	}
-	if q.inFlight > 0 {
-		q.recordInFlightEvents(c)
-	}
 
+	c.state.lockForSimulation()
+	defer c.state.endSimulation()
+
+	q.eventSeq++
 	if c.epoch != q.epoch {
 		q.epoch = c.epoch
 		q.regroupUnschedulable(c.state)
@@ -376,38 +288,10 @@ func (q *Queue) Event(c Change) {
 		}
 	}
 
-	for _, g := range q.unschedulable {
-		if d := &g.diagnosis; (d.shortage != "" || d.unfit != nil) && c.state.isStillRefused(d) {
-			continue
-		}
-
-		n := len(g.pods.items)
-		if g.diagnosis.state != nil {
-			wakeups := q.wakeups[g.diagnosis.groupKey()]
-			n = c.countFitting(&g.diagnosis, n+wakeups)
-			if g.diagnosis.dependsOnPods {
-				n -= wakeups // pods woken earlier will use part of the room
-			}
-			if highest := g.pods.items[0].priority; n < len(g.pods.items) && highest > c.lowestNominee {
-				n = max(n, c.state.countOutranking(&g.diagnosis, highest, len(g.pods.items)))
-			}
-
-			// A spread may close all nodes after a few replicas. Each success is a change that wakes more, so their
-			// number doubles while they succeed.
-			limit := len(g.pods.items)
-			if g.diagnosis.preemptsInTurn {
-				limit = min(limit, c.nominees+1-wakeups)
-			}
-
-			// Once those have taken the free room, one more may be able to preempt on each node.
-			if n < len(g.pods.items) {
-				everywhere := g.hasOtherTerms || c.opensOtherNodes(&g.diagnosis)
-				n = max(n, 0) + c.state.countPreemptionCandidates(&g.diagnosis, c.nodes, everywhere, limit)
-			}
-		}
-
+	improved := c.listImprovedNodes()
+	for key, g := range q.unschedulable {
+		q.wakeGroup(g, c.countHelped(g, improved, q.wakeups[key]))
 		g.hasOtherTerms = false
-		q.wakeGroup(g, n)
 	}
 }
 
@@ -422,9 +306,6 @@ func (q *Queue) regroupUnschedulable(s *State) {
 		q.leaveSubQueue(e)
 	}
 
-	s.lockForSimulation()
-	defer s.endSimulation()
-
 	for _, e := range all {
 		oldClass := e.diagnosis.class
 		if p := s.lookupPod(e.ref); p != nil && e.diagnosis.state != nil {
@@ -436,31 +317,9 @@ func (q *Queue) regroupUnschedulable(s *State) {
 
 		q.moveToSubQueue(e, inUnschedulable)
 		if e.diagnosis.class != oldClass {
-			q.unschedulable[e.diagnosis.groupKey()].hasOtherTerms = true
+			q.unschedulable[e.diagnosis.groupKey].hasOtherTerms = true
 		}
 	}
-}
-
-// recordInFlightEvents saves a change for the pods in flight. Compaction keeps the latest snapshot of each node.
-func (q *Queue) recordInFlightEvents(c Change) {
-	q.eventSeq++ // also for a change that improves no node
-	for _, v := range c.nodes {
-		q.eventSeq++
-		v.seq = q.eventSeq
-		q.inFlightEvents = append(q.inFlightEvents, v)
-	}
-
-	if len(q.inFlightEvents) < 2*q.compactedLen+1024 {
-		return
-	}
-
-	last := map[string]uint64{}
-	for _, v := range q.inFlightEvents {
-		last[v.Name] = v.seq
-	}
-
-	q.inFlightEvents = slices.DeleteFunc(q.inFlightEvents, func(v improvedNode) bool { return v.seq != last[v.Name] })
-	q.compactedLen = len(q.inFlightEvents)
 }
 
 func (q *Queue) wakeGroup(g *unschedulableGroup, n int) {
@@ -491,8 +350,8 @@ func (q *Queue) NextWake(now time.Time) (at time.Time, ok bool) {
 		at, ok = q.backoff.items[0].backoffExpiry, true
 	}
 
-	if w := q.nextTimeout(); w != nil && (!ok || w.retryAt < at.UnixNano()) {
-		at, ok = time.Unix(0, w.retryAt), true
+	if waiting := q.timeouts.items; len(waiting) > 0 && (!ok || waiting[0].diagnosis.retryAt < at.UnixNano()) {
+		at, ok = time.Unix(0, waiting[0].diagnosis.retryAt), true
 	}
 
 	return at, ok
@@ -520,15 +379,16 @@ func (q *Queue) moveToSubQueue(e *queuedPod, to subQueue) {
 		heap.Push(&q.active, e)
 	case inBackoff:
 		heap.Push(&q.backoff, e)
-	case inFlight:
-		q.inFlight++
 	case inUnschedulable:
-		g := q.unschedulable[e.diagnosis.groupKey()]
+		g := q.unschedulable[e.diagnosis.groupKey]
 		if g == nil {
 			g = &unschedulableGroup{diagnosis: e.diagnosis, pods: podHeap{less: byPriorityAndArrival}}
-			q.unschedulable[e.diagnosis.groupKey()] = g
+			q.unschedulable[e.diagnosis.groupKey] = g
 		}
 		heap.Push(&g.pods, e)
+		if e.diagnosis.retryAt != 0 {
+			heap.Push(&q.timeouts, e)
+		}
 	}
 }
 
@@ -536,19 +396,17 @@ func (q *Queue) moveToSubQueue(e *queuedPod, to subQueue) {
 func (q *Queue) leaveSubQueue(e *queuedPod) {
 	switch e.subQueue {
 	case inActive:
-		heap.Remove(&q.active, e.index)
+		heap.Remove(&q.active, e.index[0])
 	case inBackoff:
-		heap.Remove(&q.backoff, e.index)
-	case inFlight:
-		q.inFlight--
-		if q.inFlight == 0 {
-			q.inFlightEvents, q.compactedLen = nil, 0
-		}
+		heap.Remove(&q.backoff, e.index[0])
 	case inUnschedulable:
-		g := q.unschedulable[e.diagnosis.groupKey()]
-		heap.Remove(&g.pods, e.index)
+		g := q.unschedulable[e.diagnosis.groupKey]
+		heap.Remove(&g.pods, e.index[0])
+		if e.diagnosis.retryAt != 0 {
+			heap.Remove(&q.timeouts, e.index[1])
+		}
 		if len(g.pods.items) == 0 {
-			delete(q.unschedulable, e.diagnosis.groupKey())
+			delete(q.unschedulable, e.diagnosis.groupKey)
 		}
 	}
 

@@ -6,6 +6,7 @@ import "container/heap"
 type podHeap struct {
 	items []*queuedPod
 	less  func(a, b *queuedPod) bool
+	slot  int // its element of queuedPod.index
 }
 
 var _ heap.Interface = (*podHeap)(nil)
@@ -16,12 +17,12 @@ func (h *podHeap) Less(i, j int) bool { return h.less(h.items[i], h.items[j]) }
 
 func (h *podHeap) Swap(i, j int) {
 	h.items[i], h.items[j] = h.items[j], h.items[i]
-	h.items[i].index, h.items[j].index = i, j
+	h.items[i].index[h.slot], h.items[j].index[h.slot] = i, j
 }
 
 func (h *podHeap) Push(x any) {
 	e := x.(*queuedPod) //nolint:errcheck // nothing else is pushed
-	e.index = len(h.items)
+	e.index[h.slot] = len(h.items)
 	h.items = append(h.items, e)
 }
 
@@ -41,3 +42,5 @@ func byBackoffExpiry(a, b *queuedPod) bool {
 	return a.backoffExpiry.Before(b.backoffExpiry) ||
 		a.backoffExpiry.Equal(b.backoffExpiry) && byPriorityAndArrival(a, b)
 }
+
+func byTimeout(a, b *queuedPod) bool { return a.diagnosis.retryAt < b.diagnosis.retryAt }

@@ -2,6 +2,7 @@ package scheduler
 
 import (
 	"maps"
+	"strings"
 
 	"github.com/clusterparts/clusterparts/internal/manifest"
 )
@@ -37,12 +38,8 @@ func (s *State) SetQuota(new Quota) error {
 
 // DeleteQuota removes a quota by its Key. An unknown key is not an error.
 func (s *State) DeleteQuota(key string) error {
-	s.lockForWrite()
-	defer s.mu.Unlock()
-	if ref := ParseRef(key); s.eng.Quota(ref.Namespace, ref.Name) != nil {
-		s.applyMutation(quotaMutation(ref.Namespace, ref.Name, nil))
-	}
-	return nil
+	namespace, name, _ := strings.Cut(key, "/")
+	return s.applyIf(func() bool { return s.eng.Quota(namespace, name) != nil }, quotaMutation(namespace, name, nil))
 }
 
 func quotaMutation(namespace, name string, hard Resources) mutation {

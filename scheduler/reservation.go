@@ -3,7 +3,6 @@ package scheduler
 import (
 	"cmp"
 	"maps"
-	"slices"
 
 	"github.com/clusterparts/clusterparts/scheduler/internal/engine"
 )
@@ -24,11 +23,7 @@ type doubts struct {
 	epoch      uint64             // the engine's ReachEpoch at the last check
 }
 
-func newDoubts() doubts {
-	return doubts{
-		pods: map[*engine.Pod]struct{}{}, gangs: map[string]struct{}{}, dependents: map[*engine.Pod]struct{}{},
-	}
-}
+func (d *doubts) add(p *engine.Pod) { d.pods = engine.WithMember(d.pods, p, true) }
 
 // isNominated is false after assumeNotNominated, which leaves p.Nominated set.
 func (s *sharedState) isNominated(p *engine.Pod) bool {
@@ -44,7 +39,7 @@ func (s *sharedState) doubtNode(name string) {
 
 	s.doubts.hasChanged, s.doubts.reach = true, engine.AllCounters
 	for _, p := range s.eng.NomineesOn(name) {
-		s.doubts.pods[p] = struct{}{}
+		s.doubts.add(p)
 	}
 }
 
@@ -61,15 +56,15 @@ func (s *sharedState) reachOf(p *engine.Pod) engine.CounterMask {
 	}
 }
 
-// addDependents adds to a set the nominated pods that a change of these counters can affect.
-func (s *sharedState) addDependents(set map[*engine.Pod]struct{}, changed engine.CounterMask) {
+// visitDependents visits the nominated pods that a change of these counters can affect.
+func (s *sharedState) visitDependents(changed engine.CounterMask, visit func(*engine.Pod)) {
 	if changed == 0 {
 		return
 	}
 
 	for p := range s.doubts.dependents {
 		if s.reachOf(p)&changed != 0 {
-			set[p] = struct{}{}
+			visit(p)
 		}
 	}
 }
@@ -85,7 +80,7 @@ func (s *sharedState) doubtGang(key string) {
 		return
 	}
 
-	s.doubts.gangs[key] = struct{}{}
+	s.doubts.gangs = engine.WithMember(s.doubts.gangs, key, true)
 	s.lockedBy.changedGangs[key] = struct{}{}
 }
 
@@ -93,22 +88,22 @@ func (s *sharedState) doubtGang(key string) {
 // those that remain.
 func (s *sharedState) listDoubted() []*engine.Pod {
 	d := &s.doubts
-	s.addDependents(d.pods, d.reach)
+	s.visitDependents(d.reach, d.add)
 	if d.hasChanged {
 		for _, p := range s.eng.NomineesOverQuota() {
-			d.pods[p] = struct{}{}
+			d.add(p)
 		}
 	}
 
 	// A new anti-affinity term, or a second node in a domain, can make any pod a dependent.
 	if epoch := s.eng.ReachEpoch(); epoch != d.epoch {
 		d.epoch = epoch
-		maps.Copy(d.pods, s.eng.NominatedPods)
+		d.pods = maps.Clone(s.eng.NominatedPods)
 	}
 
 	d.hasChanged, d.reach = false, 0
-	return slices.SortedFunc(maps.Keys(d.pods), func(a, b *engine.Pod) int {
-		return cmp.Or(cmp.Compare(b.Spec.Priority, a.Spec.Priority), comparePodRefs(podRefOf(b), podRefOf(a)))
+	return sortKeys(d.pods, func(a, b *engine.Pod) int {
+		return cmp.Or(cmp.Compare(b.Spec.Priority, a.Spec.Priority), comparePods(b, a))
 	})
 }
 
@@ -127,13 +122,16 @@ func (s *sharedState) clearUnusable(onlyOwn bool) (unusable []*engine.Pod) {
 		}
 
 		if s.eng.IsAffectedFromAfar(p.Template) {
-			s.doubts.dependents[p] = struct{}{}
+			s.doubts.dependents = engine.WithMember(s.doubts.dependents, p, true)
 		}
 		if len(unusable) == 0 { // or else the result rests on a change that may never be committed
 			delete(s.doubts.pods, p)
 		}
 	}
 
+	if len(s.doubts.pods) == 0 {
+		s.doubts.pods = nil // an empty map keeps its size, and with it the cost of each later walk
+	}
 	return unusable
 }
 
@@ -153,7 +151,8 @@ func (s *sharedState) assumeStarted(p *engine.Pod) {
 	n := s.eng.Node(p.Nominated)
 	reserved, _ := s.findReservedVolumes(p)
 	s.assumeNotNominated(p)
-	s.assumePodWithVolumes(p, p.Template, n, p.Device, s.chooseVolumesBeside(p, n, reserved))
+	s.assumeVolumes(s.chooseVolumesBeside(p, n, reserved))
+	s.assumePod(p, p.Template, n, p.Device)
 }
 
 // lacksReservations reports whether a gang would stay below its minimum even if all its nominated members started.
@@ -167,7 +166,7 @@ func (s *sharedState) planReleases(plan *Plan, opts PlanOptions) {
 	for _, p := range s.clearUnusable(true) {
 		plan.Release = append(plan.Release, nominationOf(p))
 		if key := gangKeyOf(p); key != "" {
-			s.doubts.gangs[key] = struct{}{}
+			s.doubts.gangs = engine.WithMember(s.doubts.gangs, key, true)
 		}
 	}
 
@@ -196,7 +195,7 @@ func (s *sharedState) releaseIfUnusable(plan *Plan, p *engine.Pod, afterOthers b
 // planGangRelease ends the reservations of all members of a gang.
 func (s *sharedState) planGangRelease(plan *Plan, key string) {
 	if s.eng.NomineesOfGang[key] > 0 {
-		s.planReleaseOf(plan, slices.SortedFunc(maps.Keys(s.gangMembers[key].pending), compareNominees)...)
+		s.planReleaseOf(plan, sortKeys(s.gangMembers[key].pending, compareNominees)...)
 	}
 }
 
@@ -220,7 +219,7 @@ func (s *State) commitReleases(plan *Plan) {
 			continue
 		}
 
-		s.rebindPod(p, "")
+		s.rebindPod(p, Placement{})
 		if _, wasTried := plan.Unplaced[r.Pod]; !wasTried {
 			s.released[r.Pod] = struct{}{}
 		}
@@ -230,18 +229,15 @@ func (s *State) commitReleases(plan *Plan) {
 // takeRetries returns the pods whose last diagnosis is outdated because of their nomination or their gang. Those
 // must be tried again even if no node has more room.
 func (s *State) takeRetries() (refs []PodRef) {
-	refs = slices.SortedFunc(maps.Keys(s.released), comparePodRefs)
+	refs = sortKeys(s.released, comparePodRefs)
 	clear(s.released)
 
 	// Each is woken only once, since a caller may skip the Commit of a plan that places nothing.
 	known := s.unusable
 	s.unusable = nil
 	for _, p := range s.clearUnusable(false) {
-		if s.unusable == nil {
-			s.unusable = map[*engine.Pod]bool{}
-		}
-		s.unusable[p] = true
-		if !known[p] {
+		s.unusable = engine.WithMember(s.unusable, p, true)
+		if _, isKnown := known[p]; !isKnown {
 			refs = append(refs, podRefOf(p))
 		}
 	}
@@ -276,7 +272,7 @@ func (s *State) listReadyNominees() (startable, others []PodRef) {
 	}
 
 	affected := map[*engine.Pod]struct{}{}
-	s.addDependents(affected, s.events.Counters)
+	s.visitDependents(s.events.Counters, func(p *engine.Pod) { affected[p] = struct{}{} })
 	if s.events.ClusterChanged {
 		for p := range s.doubts.dependents {
 			if len(p.Spec.Volumes) > 0 {
@@ -291,7 +287,7 @@ func (s *State) listReadyNominees() (startable, others []PodRef) {
 	}
 
 	defer s.rollbackAll()
-	for _, p := range slices.SortedFunc(maps.Keys(affected), compareNominees) {
+	for _, p := range sortKeys(affected, compareNominees) {
 		if gangKeyOf(p) != "" {
 			if s.hasReservedRoom(p) {
 				others = append(others, podRefOf(p))
@@ -305,7 +301,8 @@ func (s *State) listReadyNominees() (startable, others []PodRef) {
 		}
 
 		// The filters see neither quotas nor what other preemptors have reserved.
-		if !p.HasPreempted || s.unusable[p] || s.eng.FindReservedDomains(p.Template).Contains(n) {
+		_, isUnusable := s.unusable[p]
+		if !p.HasPreempted || isUnusable || s.eng.FindReservedDomains(p.Template).Contains(n) {
 			others = append(others, podRefOf(p))
 			continue
 		}
@@ -321,7 +318,7 @@ func (s *State) listReadyNominees() (startable, others []PodRef) {
 
 // compareNominees orders pods as a plan for all pending pods does.
 func compareNominees(a, b *engine.Pod) int {
-	return cmp.Or(cmp.Compare(b.Spec.Priority, a.Spec.Priority), comparePodRefs(podRefOf(a), podRefOf(b)))
+	return cmp.Or(cmp.Compare(b.Spec.Priority, a.Spec.Priority), comparePods(a, b))
 }
 
 // blameReservation completes a diagnosis with the reservations that the filters do not see: of volumes, and of domains

@@ -50,7 +50,7 @@ func (s *sharedState) chooseVolumesInTurn(
 	}
 
 	for _, h := range m.holders {
-		m.forget(h.chosen)
+		m.state.binder.forgetBindings(h.chosen)
 		switch {
 		case h.pod == p: // it chooses nothing if it can reach the volume of a claim that it shares
 			isServed = true
@@ -99,13 +99,13 @@ func (m *volumeMatching) serve(h *matchedPreemptor, newcomer *engine.Pod) bool {
 		}
 
 		old := other.chosen
-		m.forget(old)
+		m.state.binder.forgetBindings(old)
 		if m.choose(h) {
 			other.movedBy = newcomer
 			if m.serve(other, newcomer) {
 				return true
 			}
-			m.forget(h.chosen)
+			m.state.binder.forgetBindings(h.chosen)
 		}
 		m.assume(other, old)
 	}
@@ -122,8 +122,8 @@ func (m *volumeMatching) choose(h *matchedPreemptor) bool {
 	}
 
 	for _, c := range need.unbound {
-		if _, isChosen := m.state.binder.assumed[c.Key]; isChosen {
-			m.shared[c.Key] = true
+		if _, isChosen := m.state.binder.assumed[c.key]; isChosen {
+			m.shared[c.key] = true
 		}
 	}
 	m.assume(h, chosen)
@@ -132,15 +132,7 @@ func (m *volumeMatching) choose(h *matchedPreemptor) bool {
 
 func (m *volumeMatching) assume(h *matchedPreemptor, chosen []VolumeChoice) {
 	h.chosen = chosen
-	for _, c := range chosen {
-		m.state.binder.assumeBinding(c)
-	}
-}
-
-func (m *volumeMatching) forget(chosen []VolumeChoice) {
-	for _, c := range chosen {
-		m.state.binder.forgetBinding(c.Claim)
-	}
+	m.state.binder.assumeBindings(chosen)
 }
 
 func hasUnboundClaims(p *engine.Pod) bool {
@@ -164,7 +156,7 @@ func (s *sharedState) chooseVolumesBeside(p *engine.Pod, n *engine.Node, reserve
 
 	chosen := s.chooseVolumes(p.Template, n)
 	for _, c := range reserved {
-		isShared := func(o *claimInfo) bool { return o.Key == c.Claim }
+		isShared := func(o *claimInfo) bool { return o.key == c.Claim }
 		if slices.ContainsFunc(compiledSpecOf(p.Spec).volumes.unbound, isShared) {
 			chosen = append(chosen, VolumeChoice{c.Claim, n.Name, c.Volume})
 		}

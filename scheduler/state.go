@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"maps"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -26,8 +27,8 @@ type State struct {
 	changedGangs map[string]struct{}
 	released     map[PodRef]struct{} // pods that have lost their nomination by a plan for other pods
 
-	waitingGangs map[string]struct{}  // a plan has left members pending, and Changed has not woken them since
-	unusable     map[*engine.Pod]bool // the nominated pods that the last call of Changed has found unable to start
+	waitingGangs map[string]struct{}      // a plan has left members pending, and Changed has not woken them since
+	unusable     map[*engine.Pod]struct{} // the nominated pods that the last call of Changed has found unable to start
 
 	unfitGangs map[string]*unfitGang // by key
 	arrivals   uint64                // counts the changes that have only added a pending pod
@@ -127,11 +128,10 @@ func New(cfg Config) (*State, error) {
 		evictingNodes:    map[string]struct{}{},
 		gangs:            map[string]*Gang{},
 		gangMembers:      map[string]gangMembers{},
-		doubts:           newDoubts(),
 		binder:           newVolumeBinder(),
 		claimUsers:       map[string]map[PodRef]struct{}{},
 		claimGenerations: map[string]int64{},
-		simulatedEvents:  engine.Events{ImprovedNodes: map[string]struct{}{}},
+		simulatedEvents:  engine.Events{IsSimulated: true},
 	}
 
 	opts := engine.Options{
@@ -210,12 +210,7 @@ func (s *State) SetNode(new Node) error {
 // DeleteNode removes a node. The node's pods stay bound to the node's name, and [State.Lost] lists them. An unknown
 // name is not an error.
 func (s *State) DeleteNode(name string) error {
-	s.lockForWrite()
-	defer s.mu.Unlock()
-	if s.nodes[name] != nil {
-		s.applyMutation(nodeMutation(name, nil))
-	}
-	return nil
+	return s.applyIf(func() bool { return s.nodes[name] != nil }, nodeMutation(name, nil))
 }
 
 // SetNamespace sets the labels by which affinity terms select a namespace. A namespace that was not set has only the
@@ -224,32 +219,20 @@ func (s *State) SetNamespace(new clusterparts.Namespace) error {
 	c := newValidator("Namespace " + new.Name)
 	c.checkNameSyntax("metadata.name", new.Name, manifest.DNSLabel)
 	c.checkLabelSyntax("metadata.labels", new.Labels)
-	s.lockForWrite()
-	defer s.mu.Unlock()
-
 	if err := c.Err(); err != nil {
-		s.refused++
-		return err
+		return s.applyIfValid(err, nil)
 	}
 
 	labels := clusterparts.Labels{}
 	maps.Copy(labels, new.Labels)
 	labels[clusterparts.LabelNamespaceName] = new.Name
-	if !maps.Equal(s.eng.NamespaceLabels(new.Name), labels) {
-		s.applyMutation(namespaceMutation(new.Name, labels))
-	}
-
-	return nil
+	isNew := func() bool { return !maps.Equal(s.eng.NamespaceLabels(new.Name), labels) }
+	return s.applyIf(isNew, namespaceMutation(new.Name, labels))
 }
 
 // DeleteNamespace removes a namespace's labels. An unknown name is not an error.
 func (s *State) DeleteNamespace(name string) error {
-	s.lockForWrite()
-	defer s.mu.Unlock()
-	if s.eng.NamespaceLabels(name) != nil {
-		s.applyMutation(namespaceMutation(name, nil))
-	}
-	return nil
+	return s.applyIf(func() bool { return s.eng.NamespaceLabels(name) != nil }, namespaceMutation(name, nil))
 }
 
 // SetPod adds or replaces a pod. An invalid pod that waits for a node is rejected with the error of [Pod.Validate], and
@@ -306,12 +289,8 @@ func (s *State) SetPod(new Pod) error {
 
 // DeletePod removes a pod by its Key. An unknown key is not an error.
 func (s *State) DeletePod(key string) error {
-	s.lockForWrite()
-	defer s.mu.Unlock()
-	if ref := ParseRef(key); s.lookupPod(ref) != nil {
-		s.applyMutation(&podMutation{ref: ref})
-	}
-	return nil
+	ref := ParseRef(key)
+	return s.applyIf(func() bool { return s.lookupPod(ref) != nil }, &podMutation{ref: ref})
 }
 
 // Pod returns a copy of a pod, and whether it exists.
@@ -377,59 +356,40 @@ func (s *State) PodsOn(node string) (refs []PodRef) {
 }
 
 func comparePodRefs(a, b PodRef) int {
-	return cmp.Or(cmp.Compare(a.Namespace, b.Namespace), cmp.Compare(a.Name, b.Name))
+	return cmp.Or(strings.Compare(a.Namespace, b.Namespace), strings.Compare(a.Name, b.Name))
 }
 
-// registerPod adds a pod to the counts, the indexes and the engine. unregisterPod reverses it.
-func (s *sharedState) registerPod(p *engine.Pod) {
+func comparePods(a, b *engine.Pod) int { return comparePodRefs(podRefOf(a), podRefOf(b)) }
+
+// accountPod adds a pod to the counts, the indexes and the engine (delta 1), or removes it (delta -1).
+func (s *sharedState) accountPod(p *engine.Pod, delta int) {
 	if isPending(p) {
-		s.pending++
+		s.pending += delta
 	}
 	if p.Nominated != "" {
-		s.eng.AccountNomination(p, 1)
-	}
-
-	s.indexPod(p, true)
-	if p.Node != "" && !p.Finished {
-		s.eng.AddPod(p)
-	}
-
-	s.doubtNode(cmp.Or(p.Node, p.Nominated))
-}
-
-func (s *sharedState) unregisterPod(p *engine.Pod) {
-	if isPending(p) {
-		s.pending--
-	}
-	if p.Nominated != "" {
-		s.eng.AccountNomination(p, -1)
+		s.eng.AccountNomination(p, int32(delta))
 		delete(s.doubts.pods, p)
 		delete(s.doubts.dependents, p)
-		s.doubtNode(p.Nominated) // the others there may have counted on its victims
+		s.doubtNode(p.Nominated) // if it leaves, the others there may have counted on its victims
 	}
 
-	s.indexPod(p, false)
-	if p.Node != "" && !p.Finished {
-		s.eng.RemovePod(p)
-	}
-}
-
-// indexPod adds a pod to claimUsers and gangMembers, or removes it.
-func (s *sharedState) indexPod(p *engine.Pod, add bool) {
 	for _, name := range compiledSpecOf(p.Spec).pod.Claims {
 		key := p.Labels.Namespace + "/" + name
-		if s.claimUsers[key] == nil {
-			s.claimUsers[key] = map[PodRef]struct{}{}
-		}
-		s.claimUsers[key][podRefOf(p)] = struct{}{}
-		if !add {
-			delete(s.claimUsers[key], podRefOf(p))
-		}
+		s.claimUsers[key] = engine.WithMember(s.claimUsers[key], podRefOf(p), delta > 0)
 	}
 
 	if key := gangKeyOf(p); key != "" {
-		s.indexMember(p, int(2*engine.BoolToInt(add)-1))
+		s.indexMember(p, delta)
 		s.doubtGang(key)
 		s.eng.Events.ClusterChanged = true
+	}
+
+	switch {
+	case p.Node == "" || p.Finished:
+	case delta > 0:
+		s.eng.AddPod(p)
+		s.doubtNode(p.Node)
+	default:
+		s.eng.RemovePod(p)
 	}
 }

@@ -41,9 +41,10 @@ func (n staticFilter) matchesNodeAffinity(sp *compiledSpec) bool {
 	})
 }
 
-// preferencePenalty adds 100 for each untolerated PreferNoSchedule taint, and the weight of each preferred term that
+// StaticPenalty adds 100 for each untolerated PreferNoSchedule taint, and the weight of each preferred term that
 // the node does not match.
-func (n staticFilter) preferencePenalty(sp *compiledSpec) (cost int32) {
+func (n staticFilter) StaticPenalty(spec *engine.Spec) (cost int32) {
+	sp := compiledSpecOf(spec)
 	for _, t := range n.Taints {
 		if t.Effect == PreferNoSchedule && !toleratesTaint(sp.pod.Tolerations, t) {
 			cost += 100
@@ -78,10 +79,6 @@ func (n staticFilter) checkCompiled(t *compiledSpec) (s engine.StaticResult) {
 	}
 
 	return s
-}
-
-func (n staticFilter) StaticPenalty(sp *engine.Spec) int32 {
-	return n.preferencePenalty(compiledSpecOf(sp))
 }
 
 func (n staticFilter) CheckVolumes(sp *engine.Spec) engine.Refusal {

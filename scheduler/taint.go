@@ -120,12 +120,7 @@ func (s *State) Evictions(now time.Time) (due []Due) {
 	s.lockForRead()
 	defer s.mu.Unlock()
 
-	for name := range s.evictingNodes {
-		due = s.appendEvictions(due, name, now)
-	}
-
-	slices.SortFunc(due, compareDue)
-	return due
+	return s.listEvictions(keysInOrder(s.evictingNodes), now)
 }
 
 // EvictionsOn is [State.Evictions] for one node, and takes time only for the pods of that node.
@@ -134,33 +129,23 @@ func (s *State) EvictionsOn(node string, now time.Time) (due []Due) {
 	defer s.mu.Unlock()
 
 	if _, isTainted := s.evictingNodes[node]; isTainted {
-		due = s.appendEvictions(nil, node, now)
+		return s.listEvictions([]string{node}, now)
 	}
-
-	slices.SortFunc(due, compareDue)
-	return due
+	return nil
 }
 
-func compareDue(a, b Due) int { return cmp.Or(a.At.Compare(b.At), comparePodRefs(a.Pod, b.Pod)) }
-
-func (s *sharedState) appendEvictions(due []Due, node string, now time.Time) []Due {
-	var taints []Taint
-	for _, t := range s.nodes[node].Taints {
-		if t.Effect == NoExecute {
-			taints = append(taints, t)
+func (s *sharedState) listEvictions(nodes []string, now time.Time) (due []Due) {
+	for _, node := range nodes {
+		for _, p := range s.eng.Node(node).Pods {
+			tolerations := compiledSpecOf(p.Spec).pod.Tolerations
+			at, ever := taintEvictionTime(tolerations, s.nodes[node].Taints, now, max(p.Started, p.AssignedAt))
+			if ever && !p.Terminating {
+				due = append(due, Due{podRefOf(p), node, at})
+			}
 		}
 	}
 
-	for _, p := range s.eng.Node(node).Pods {
-		if p.Terminating {
-			continue
-		}
-		at, ever := taintEvictionTime(compiledSpecOf(p.Spec).pod.Tolerations, taints, now, max(p.Started, p.AssignedAt))
-		if ever {
-			due = append(due, Due{podRefOf(p), node, at})
-		}
-	}
-
+	slices.SortFunc(due, func(a, b Due) int { return cmp.Or(a.At.Compare(b.At), comparePodRefs(a.Pod, b.Pod)) })
 	return due
 }
 
@@ -168,6 +153,10 @@ func (s *sharedState) appendEvictions(due []Due, node string, now time.Time) []D
 // toleration applies.
 func taintEvictionTime(tolerations []Toleration, taints []Taint, now time.Time, from int64) (at time.Time, ever bool) {
 	for _, taint := range taints {
+		if taint.Effect != NoExecute {
+			continue
+		}
+
 		since := taint.Added
 		if since.IsZero() {
 			since = now

@@ -237,7 +237,7 @@ func (t *compiledSpec) compileNodeAffinity(p *Pod) {
 	for _, term := range p.NodeAffinity {
 		c, _ := term.compileMatcher() // already validated
 		t.required = append(t.required, c)
-		t.pinned = t.pinned && c.PinsNodeName()
+		t.pinned = t.pinned && c.PinnedNodeName() != ""
 	}
 
 	for _, term := range p.PreferNodes {
@@ -248,41 +248,29 @@ func (t *compiledSpec) compileNodeAffinity(p *Pod) {
 
 // addPodConstraints registers a pod's inter-pod constraints with the engine.
 func (s *sharedState) addPodConstraints(sp *engine.Spec, p *Pod) {
-	match := func(t *PodTerm) engine.PodMatcher {
-		m := engine.PodMatcher{Selector: t.Selector, Namespaces: t.Namespaces, NamespaceSelector: t.NamespaceSelector}
-		if len(m.Namespaces) == 0 && m.NamespaceSelector == nil {
-			m.Namespaces = []string{p.Namespace}
+	match := func(t PodTerm) engine.PodMatcher {
+		if len(t.Namespaces) == 0 && t.NamespaceSelector == nil {
+			t.Namespaces = []string{p.Namespace}
 		}
-		return m
+		return engine.PodMatcher(t)
 	}
 
 	for _, t := range p.Spread {
-		s.eng.AddSpread(sp, p.Namespace, t.TopologyKey, &engine.SpreadConstraint{
-			MaxSkew:        t.MaxSkew,
-			MinDomains:     t.MinDomains,
-			Selector:       t.Selector,
-			Soft:           t.Soft,
-			IgnoreAffinity: t.IgnoreAffinity,
-			HonorTaints:    t.HonorTaints,
-		})
+		s.eng.AddSpread(sp, p.Namespace, engine.SpreadConstraint(t))
 	}
 
-	if len(p.PodAffinity) > 0 {
-		var all []engine.PodMatcher // a single pod must match all terms
-		var topologies []string
-		for i := range p.PodAffinity {
-			all, topologies = append(all, match(&p.PodAffinity[i])), append(topologies, p.PodAffinity[i].TopologyKey)
-		}
-		s.eng.AddAffinity(sp, all, topologies)
+	var affinity []engine.PodMatcher
+	for _, t := range p.PodAffinity {
+		affinity = append(affinity, match(t))
+	}
+	s.eng.AddAffinity(sp, affinity)
+
+	for _, t := range p.PodAntiAffinity {
+		s.eng.AddAntiAffinity(sp, match(t))
 	}
 
-	for i := range p.PodAntiAffinity {
-		s.eng.AddAntiAffinity(sp, match(&p.PodAntiAffinity[i]), p.PodAntiAffinity[i].TopologyKey)
-	}
-
-	for i := range p.PreferPods {
-		t := &p.PreferPods[i]
-		s.eng.AddPreferredAffinity(sp, match(&t.Term), t.Term.TopologyKey, t.Weight)
+	for _, t := range p.PreferPods {
+		s.eng.AddPreferredAffinity(sp, match(t.Term), t.Weight)
 	}
 
 	if len(p.Spread) > 0 {

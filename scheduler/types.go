@@ -135,4 +135,14 @@ func (n Node) clone() Node {
 	return n
 }
 
-func keysInOrder[V any, M ~map[string]V](m M) []string { return slices.Sorted(maps.Keys(m)) }
+func keysInOrder[V any, M ~map[string]V](m M) []string { return sortKeys(m, strings.Compare) }
+
+// sortKeys is slices.SortedFunc for the keys of a map. It allocates once, and not at all for the many empty maps.
+func sortKeys[K comparable, V any, M ~map[K]V](m M, compare func(a, b K) int) []K {
+	keys := slices.Grow([]K(nil), len(m))
+	for key := range m {
+		keys = append(keys, key)
+	}
+	slices.SortFunc(keys, compare)
+	return keys
+}

@@ -79,23 +79,13 @@ func (s *State) SetVolume(new Volume) error {
 		c.Addf("spec.claimRef", "%q is not namespace/name", new.Claim)
 	}
 
-	v := &volumeInfo{
-		Name:     new.Name,
-		Class:    new.Class,
-		Driver:   new.Driver,
-		Capacity: new.Capacity,
-		Modes:    slices.Clone(new.Modes),
-		Affinity: c.compileVolumeAffinity("spec.nodeAffinity.required.nodeSelectorTerms", new.Nodes),
-		Claim:    new.Claim,
-		Labels:   maps.Clone(new.Labels),
-	}
-	if len(new.Zones) > 0 {
-		v.Zones = map[string][]string{}
-	}
-
+	new.Modes, new.Labels = slices.Clone(new.Modes), maps.Clone(new.Labels)
+	affinity := c.compileVolumeAffinity("spec.nodeAffinity.required.nodeSelectorTerms", new.Nodes)
+	v := &volumeInfo{new, affinity, map[string][]string{}}
 	for key, zones := range new.Zones {
-		v.Zones[key] = strings.Split(zones, "__")
+		v.zones[key] = strings.Split(zones, "__")
 	}
+	v.Nodes, v.Zones = nil, nil // they are compiled, and belong to the caller
 
 	return s.applyIfValid(c.Err(), volumeMutation(new.Key(), v))
 }
@@ -105,10 +95,6 @@ func (s *State) SetVolume(new Volume) error {
 func (s *State) RequireClaims() {
 	s.lockForWrite()
 	defer s.mu.Unlock()
-	s.requireClaims()
-}
-
-func (s *State) requireClaims() {
 	if s.claimsRequired {
 		return
 	}
@@ -127,40 +113,21 @@ func (s *State) SetClaim(new Claim) error {
 	c.checkNameSyntax("metadata.namespace", new.Namespace, manifest.DNSLabel)
 	c.checkNameSyntax("metadata.name", new.Name, manifest.DNSSubdomain)
 	c.checkByteSize("spec.resources.requests[storage]", new.Request)
-	v := &claimInfo{
-		Key:       new.Key(),
-		Name:      new.Name,
-		Class:     new.Class,
-		Request:   new.Request,
-		Modes:     slices.Clone(new.Modes),
-		SinglePod: slices.Contains(new.Modes, ReadWriteOncePod),
-		Volume:    new.Volume,
-		Selector:  cloneSelector(new.Selector),
+	err := c.Err()
+	if err == nil {
+		s.RequireClaims()
 	}
 
-	s.lockForWrite()
-	defer s.mu.Unlock()
-
-	if err := c.Err(); err != nil {
-		s.refused++
-		return err
-	}
-
-	s.requireClaims()
-	s.applyMutation(claimMutation(new.Key(), v))
-	return nil
+	new.Modes, new.Selector = slices.Clone(new.Modes), cloneSelector(new.Selector)
+	return s.applyIfValid(err, claimMutation(new.Key(), &claimInfo{new, new.Key()}))
 }
 
 // SetStorageClass adds or replaces a class. An invalid class is rejected with joined [*clusterparts.FieldError].
 func (s *State) SetStorageClass(new StorageClass) error {
 	c := newValidator("StorageClass " + new.Name)
 	c.checkNameSyntax("metadata.name", new.Name, manifest.DNSSubdomain)
-	v := &storageClassInfo{
-		WaitForConsumer: new.Late,
-		Driver:          new.Driver,
-		Affinity:        c.compileVolumeAffinity("allowedTopologies", new.Nodes),
-	}
-
+	v := &storageClassInfo{new, c.compileVolumeAffinity("allowedTopologies", new.Nodes)}
+	v.Nodes = nil // they are compiled, and belong to the caller
 	return s.applyIfValid(c.Err(), storageClassMutation(new.Key(), v))
 }
 
@@ -175,17 +142,17 @@ func (c *validator) compileVolumeAffinity(path string, terms []NodeTerm) (w volu
 
 // DeleteVolume removes a volume. An unknown name is not an error.
 func (s *State) DeleteVolume(name string) error {
-	return deleteFromMap(s, s.binder.volumes, name, volumeMutation)
+	return s.applyIf(func() bool { return s.binder.volumes[name] != nil }, volumeMutation(name, nil))
 }
 
 // DeleteClaim removes a claim by its Key. An unknown key is not an error.
 func (s *State) DeleteClaim(key string) error {
-	return deleteFromMap(s, s.binder.claims, key, claimMutation)
+	return s.applyIf(func() bool { return s.binder.claims[key] != nil }, claimMutation(key, nil))
 }
 
 // DeleteStorageClass removes a class. An unknown name is not an error.
 func (s *State) DeleteStorageClass(name string) error {
-	return deleteFromMap(s, s.binder.classes, name, storageClassMutation)
+	return s.applyIf(func() bool { return s.binder.classes[name] != nil }, storageClassMutation(name, nil))
 }
 
 // volumeMutation sets a volume, or deletes it if v is nil.
@@ -234,13 +201,12 @@ func (s *sharedState) releaseAssumedVolumes(p *engine.Pod) (back []VolumeChoice)
 			used = used || o != p && o.Node != "" && !o.Finished
 		}
 
-		if !used {
-			if c, had := s.binder.forgetBinding(key); had {
-				back = append(back, c)
-			}
+		if c, isAssumed := s.binder.assumed[key]; isAssumed && !used {
+			back = append(back, c)
 		}
 	}
 
+	s.binder.forgetBindings(back)
 	return back
 }
 

@@ -11,34 +11,25 @@ import (
 
 // volumeInfo is a Volume prepared for matching.
 type volumeInfo struct {
-	Name, Class, Driver string
-	Capacity            int64
-	Modes               []string
-	Affinity            volumeAffinity
-	Zones               map[string][]string // by node label: the allowed values
-	Claim               string              // the claim that it is bound to; empty: available
-	Labels              clusterparts.Labels
+	Volume
+	affinity volumeAffinity
+	zones    map[string][]string // by node label: the allowed values
 }
 
 func (v *volumeInfo) compareBySize(o *volumeInfo) int {
 	return cmp.Or(cmp.Compare(v.Capacity, o.Capacity), cmp.Compare(v.Name, o.Name))
 }
 
-// claimInfo is a Claim prepared for matching. Key is namespace/name.
+// claimInfo is a Claim prepared for matching.
 type claimInfo struct {
-	Key, Name, Class string
-	Request          int64
-	Modes            []string
-	SinglePod        bool   // ReadWriteOncePod
-	Volume           string // empty: unbound
-	Selector         *clusterparts.Selector
+	Claim
+	key string
 }
 
 // storageClassInfo is a StorageClass prepared for matching.
 type storageClassInfo struct {
-	WaitForConsumer bool
-	Driver          string // the provisioner; empty: no dynamic provisioning
-	Affinity        volumeAffinity
+	StorageClass
+	affinity volumeAffinity
 }
 
 // volumeBinder matches claims to volumes, like kube-scheduler's VolumeBinding plugin. Its choices are assumed bindings:
@@ -94,7 +85,7 @@ func (b *volumeBinder) indexVolume(v *volumeInfo, add bool) {
 	if b.available[v.Class] == nil {
 		b.available[v.Class] = volumesByLabel{}
 	}
-	for _, l := range v.Affinity.indexLabels() {
+	for _, l := range v.affinity.indexLabels() {
 		updateSortedList(b.available[v.Class], l, v, (*volumeInfo).compareBySize, add)
 	}
 	if len(b.available[v.Class]) == 0 {
@@ -128,22 +119,24 @@ func updateSortedList[K comparable, V any](lists map[K][]V, key K, v V, compare 
 	}
 }
 
-// assumeBinding reserves the chosen volume for a claim until forgetBinding.
-func (b *volumeBinder) assumeBinding(c VolumeChoice) {
-	b.assumed[c.Claim] = c
-	if c.Volume != "" {
-		b.assumedClaimOf[c.Volume] = c.Claim
+// assumeBindings reserves the chosen volumes for their claims until forgetBindings.
+func (b *volumeBinder) assumeBindings(choices []VolumeChoice) {
+	for _, c := range choices {
+		b.assumed[c.Claim] = c
+		if c.Volume != "" {
+			b.assumedClaimOf[c.Volume] = c.Claim
+		}
 	}
 }
 
-// forgetBinding drops and returns a claim's assumed binding, if it has one.
-func (b *volumeBinder) forgetBinding(claim string) (c VolumeChoice, had bool) {
-	c, had = b.assumed[claim]
-	delete(b.assumed, claim)
-	if b.assumedClaimOf[c.Volume] == claim {
-		delete(b.assumedClaimOf, c.Volume)
+// forgetBindings drops the assumed bindings of the choices' claims.
+func (b *volumeBinder) forgetBindings(choices []VolumeChoice) {
+	for _, c := range choices {
+		if volume := b.assumed[c.Claim].Volume; b.assumedClaimOf[volume] == c.Claim {
+			delete(b.assumedClaimOf, volume)
+		}
+		delete(b.assumed, c.Claim)
 	}
-	return c, had
 }
 
 // findMatchingVolume returns the smallest volume that satisfies a claim on a node, or nil. Pre-bound volumes come
@@ -161,7 +154,7 @@ func (b *volumeBinder) findMatchingVolume(
 				return
 			}
 
-			if v.Class == c.Class && !b.isVolumeAssumed(v.Name) && v.Affinity.matchesNode(node, labels) &&
+			if v.Class == c.Class && !b.isVolumeAssumed(v.Name) && v.affinity.matchesNode(node, labels) &&
 				(c.Selector == nil || v.Claim != "" || c.Selector.Matches(v.Labels)) &&
 				!slices.ContainsFunc(chosen, func(o VolumeChoice) bool { return o.Volume == v.Name }) &&
 				!slices.ContainsFunc(c.Modes, func(m string) bool { return !slices.Contains(v.Modes, m) }) {
@@ -171,7 +164,7 @@ func (b *volumeBinder) findMatchingVolume(
 		}
 	}
 
-	search(b.preBound[c.Key])
+	search(b.preBound[c.key])
 	if best != nil {
 		return best
 	}
@@ -224,7 +217,7 @@ func (b *volumeBinder) resolveClaims(
 			} else {
 				n.missingVolume = cmp.Or(n.missingVolume, c.Volume)
 			}
-		case b.classes[c.Class] == nil || !b.classes[c.Class].WaitForConsumer:
+		case b.classes[c.Class] == nil || !b.classes[c.Class].Late:
 			if class := b.classes[c.Class]; class != nil {
 				driver = class.Driver
 			}
@@ -236,7 +229,8 @@ func (b *volumeBinder) resolveClaims(
 			n.unbound, driver = append(n.unbound, c), b.classes[c.Class].Driver
 		}
 
-		a.SinglePod, a.IsUnbound = c != nil && c.SinglePod, c == nil || c.Volume == ""
+		a.SinglePod = c != nil && slices.Contains(c.Modes, ReadWriteOncePod)
+		a.IsUnbound = c == nil || c.Volume == ""
 		if driver != "" {
 			a.LimitResource = limit(driver)
 		}
@@ -257,7 +251,7 @@ func (n *podVolumes) checkNodeAccess(node string, labels clusterparts.Labels) en
 	}
 
 	for _, v := range n.bound {
-		if !v.Affinity.matchesNode(node, labels) {
+		if !v.affinity.matchesNode(node, labels) {
 			return refuse(engine.FilterVolume, "volume "+v.Name+" is elsewhere")
 		}
 	}
@@ -268,7 +262,7 @@ func (n *podVolumes) checkNodeAccess(node string, labels clusterparts.Labels) en
 
 	for _, v := range n.bound {
 		some, wrong := false, false
-		for key, zones := range v.Zones {
+		for key, zones := range v.zones {
 			zone, has := labels[key]
 			some, wrong = some || has, wrong || !slices.Contains(zones, zone)
 		}
@@ -285,10 +279,10 @@ func (n *podVolumes) checkNodeAccess(node string, labels clusterparts.Labels) en
 // missing names a claim that cannot be satisfied.
 func (n *podVolumes) findBindings(node string, labels clusterparts.Labels) (all []VolumeChoice, missing string) {
 	for _, c := range n.unbound {
-		if g, assumed := n.binder.assumed[c.Key]; assumed {
+		if g, assumed := n.binder.assumed[c.key]; assumed {
 			v := n.binder.volumes[g.Volume]
 			if g.Volume == "" && g.Node != node ||
-				g.Volume != "" && (v == nil || !v.Affinity.matchesNode(node, labels)) {
+				g.Volume != "" && (v == nil || !v.affinity.matchesNode(node, labels)) {
 				return nil, c.Name
 			}
 			continue
@@ -297,9 +291,9 @@ func (n *podVolumes) findBindings(node string, labels clusterparts.Labels) (all 
 		v, class := n.binder.findMatchingVolume(c, node, labels, all), n.binder.classes[c.Class]
 		switch {
 		case v != nil:
-			all = append(all, VolumeChoice{c.Key, node, v.Name})
-		case c.Selector == nil && class != nil && class.Driver != "" && class.Affinity.matchesNode(node, labels):
-			all = append(all, VolumeChoice{c.Key, node, ""})
+			all = append(all, VolumeChoice{c.key, node, v.Name})
+		case c.Selector == nil && class != nil && class.Driver != "" && class.affinity.matchesNode(node, labels):
+			all = append(all, VolumeChoice{c.key, node, ""})
 		default:
 			return nil, c.Name
 		}

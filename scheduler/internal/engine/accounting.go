@@ -15,8 +15,8 @@ func (e *Engine) AddPod(p *Pod) {
 		e.LostPods[p] = struct{}{}
 	}
 
-	if sh := p.Spec.Share; sh.Milli > 0 && p.Device == 0 { // the binding did not name a device
-		p.Device = n.defaultDevice(sh)
+	if p.Device == 0 { // the binding did not name a device
+		p.Device = n.DeviceFor(p.Spec)
 	}
 
 	p.Node = n.Name // share the string's memory
@@ -40,7 +40,7 @@ func (e *Engine) RemovePod(p *Pod) {
 	n.Pods[last] = nil
 	n.Pods = n.Pods[:last]
 	e.AccountPod(n, Allocation{p.Template, p.Device}, p.Terminating, -1)
-	e.Events.ImprovedNodes[n.Name] = struct{}{}
+	e.Events.NoteImproved(n.Name)
 	e.dropUnusedNode(n)
 }
 
@@ -84,13 +84,16 @@ func (e *Engine) AccountPod(n *Node, alloc Allocation, terminating bool, delta i
 		e.Events.ClusterChanged = true
 	}
 
+	if c := alloc.Spec.members; c != nil && !terminating {
+		n.addPodCount(c, delta)
+	}
 	e.markNodeChanged(n, false)
 }
 
 // accountResources charges a pod's requests, device share, volumes and host ports to a node.
 func (e *Engine) accountResources(n *Node, alloc Allocation, delta int32) {
 	for _, d := range alloc.Spec.Requests {
-		n.requested = growAmounts(n.requested, d.Resource)
+		n.requested = growTo(n.requested, d.Resource+1)
 		switch {
 		case delta > 0:
 			n.requested[d.Resource] = min(n.requested[d.Resource]+d.Amount, maxRequested)

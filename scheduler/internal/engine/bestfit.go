@@ -28,11 +28,11 @@ func (e *Engine) updatedIndex() *bestFitIndex {
 		e.rebuildIndex()
 	}
 
-	for ; o.cursor < now; o.cursor++ {
-		if i := e.changeLog[o.cursor-e.logStart] >> 1; e.lastChange[i] == o.cursor && e.slots[i] != nil {
-			e.removeFromIndex(i)
+	for i := range e.changedSlots(&o.cursor) {
+		if e.slots[i] != nil {
+			e.removeFromIndex(int32(i))
 			o.key[i] = e.bestFitScore[i]
-			e.insertIntoIndex(i)
+			e.insertIntoIndex(int32(i))
 		}
 	}
 
@@ -114,7 +114,7 @@ func (e *Engine) insertIntoIndex(i int32) {
 	b := o.blocks[at]
 	b.slots = slices.Insert(b.slots, in, i)
 	for d, free := range e.free {
-		b.maxFree = growAmounts(b.maxFree, d)
+		b.maxFree = growTo(b.maxFree, d+1)
 		b.maxFree[d] = max(b.maxFree[d], free[i])
 	}
 
@@ -142,20 +142,29 @@ func (b *indexBlock) mayFit(sp *Spec) bool {
 // searchIndex returns the slot of the first feasible node, or -1, and the number of nodes that it has visited.
 func (e *Engine) searchIndex(tmpl Template) (slot int32, visited int) {
 	var c *topologyState // a full cluster needs none
-	sp := tmpl.Spec
-	admits := func(n *Node) bool {
+	slot = -1
+	visited = e.walkIndex(tmpl.Spec, func(i int32) (more bool) {
+		if !e.isOpenTo(tmpl.Spec, e.slots[i]) {
+			return true
+		}
 		if c == nil {
 			c = e.topologyStateFor(tmpl)
 		}
-		return e.violatedConstraint(c, n) == nil
-	}
-
-	if sp.OnlyNode != "" {
-		if n := e.nodes[sp.OnlyNode]; n != nil && n.Known && e.fitsResourcesAndVolumes(sp, n.slot) &&
-			e.isOpenTo(sp, n) && admits(n) {
-			return int32(n.slot), 1
+		if e.violatedConstraint(c, e.slots[i]) == nil {
+			slot = i
 		}
-		return -1, 1
+		return slot < 0
+	})
+	return slot, visited
+}
+
+// walkIndex visits the slots that have room, the fullest first. It returns how many it has looked at.
+func (e *Engine) walkIndex(sp *Spec, visit func(int32) (more bool)) (visited int) {
+	if sp.OnlyNode != "" {
+		if n := e.nodes[sp.OnlyNode]; n != nil && n.Known && e.fitsResourcesAndVolumes(sp, n.slot) {
+			visit(int32(n.slot))
+		}
+		return 1
 	}
 
 	for _, b := range e.updatedIndex().blocks {
@@ -164,8 +173,8 @@ func (e *Engine) searchIndex(tmpl Template) (slot int32, visited int) {
 		}
 
 		for at, i := range b.slots {
-			if e.fitsResourcesAndVolumes(sp, int(i)) && e.isOpenTo(sp, e.slots[i]) && admits(e.slots[i]) {
-				return i, visited + at + 1
+			if e.fitsResourcesAndVolumes(sp, int(i)) && !visit(i) {
+				return visited + at + 1
 			}
 		}
 
@@ -175,11 +184,11 @@ func (e *Engine) searchIndex(tmpl Template) (slot int32, visited int) {
 		}
 	}
 
-	return -1, visited
+	return visited
 }
 
 // isOpenTo runs the filters other than those of resources, volumes and other pods.
 func (e *Engine) isOpenTo(sp *Spec, n *Node) bool {
-	return e.staticResult(sp, n.slot)&PassesStatic != 0 && !n.cordoned && n.plannedVictims == 0 &&
-		n.firstPortConflict(sp) < 0
+	return !n.cordoned && n.plannedVictims == 0 && e.staticResult(sp, n.slot)&PassesStatic != 0 &&
+		!n.hasPortOf(sp)
 }

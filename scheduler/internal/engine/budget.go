@@ -130,7 +130,7 @@ func (e *Engine) invalidateReaders(b *budgetAccount, before int32) {
 func (e *Engine) markReadersImproved(b *budgetAccount) {
 	for slot := range b.readers {
 		if n := e.slots[slot]; n != nil {
-			e.Events.ImprovedNodes[n.Name] = struct{}{}
+			e.Events.NoteImproved(n.Name)
 		}
 	}
 }

@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"iter"
 	"maps"
 	"slices"
 )
@@ -12,6 +13,17 @@ import (
 // logEnd returns the position after the last entry of the change log.
 func (e *Engine) logEnd() int { return e.logStart + len(e.changeLog) }
 
+// changedSlots yields each slot that has changed since a cursor, once, and advances the cursor.
+func (e *Engine) changedSlots(cursor *int) iter.Seq[int] {
+	return func(yield func(int) bool) {
+		for ; *cursor < e.logEnd(); *cursor++ {
+			if i := int(e.changeLog[*cursor-e.logStart] >> 1); e.lastChange[i] == *cursor && !yield(i) {
+				return
+			}
+		}
+	}
+}
+
 // markNodeChanged updates the node's columns and records the change for the caches.
 func (e *Engine) markNodeChanged(n *Node, staticChanged bool) {
 	if !n.Known {
@@ -20,6 +32,9 @@ func (e *Engine) markNodeChanged(n *Node, staticChanged bool) {
 
 	for d := range e.free {
 		e.free[d][n.slot] = n.Free(d)
+	}
+	if n.cordoned { // without room for pods, the index skips whole blocks of the nodes that Consolidate has emptied
+		e.free[0][n.slot] = 0
 	}
 
 	if e.scaleValid {

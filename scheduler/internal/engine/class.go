@@ -3,6 +3,7 @@ package engine
 import (
 	"math"
 	"math/bits"
+	"slices"
 )
 
 // equivalenceClass caches node scores for pods that fit the same nodes equally well (Verma et al., Borg, EuroSys 2015).
@@ -13,7 +14,6 @@ import (
 // tree, a cell. A zone can then become feasible or infeasible without rescoring its nodes.
 type equivalenceClass struct {
 	topologyState
-	key      string
 	lastUsed uint64
 
 	penalty   []int32 // by slot: the static penalty, penaltyUnknown or penaltyRejected
@@ -25,10 +25,9 @@ type equivalenceClass struct {
 	outcomes []packingOutcome // by slot; replaces the trees under Fragmentation and Packing
 }
 
-// cell is a winner tree of slots. The root is at index 1 and leaf i at size+i; -1 means no feasible node.
+// cell is a winner tree of the feasible slots in one combination of domains.
 type cell struct {
-	tree    []int32
-	size    int
+	winnerTree
 	domains []int32 // the domain for each element of the class's counts
 }
 
@@ -44,9 +43,7 @@ const (
 	penaltyUnit = int64(1) << 36
 )
 
-const (
-	maxClasses = 1024 // cached classes; each costs about 20 bytes per node
-)
+const maxClasses = 1024 // cached classes; each costs about 20 bytes per node
 
 // classFor returns the up-to-date equivalence class of a template, creating it if needed.
 func (e *Engine) classFor(tmpl Template) *equivalenceClass {
@@ -64,7 +61,7 @@ func (e *Engine) classFor(tmpl Template) *equivalenceClass {
 		if len(e.classes) >= maxClasses {
 			evictOldest(e.classes, func(c *equivalenceClass) uint64 { return c.lastUsed })
 		}
-		c = &equivalenceClass{topologyState: topologyState{Template: tmpl}, key: key}
+		c = &equivalenceClass{topologyState: topologyState{Template: tmpl}}
 		e.classes[key] = c
 		e.buildClass(c)
 	case c.cursor < e.logStart || e.logEnd()-c.cursor > len(e.slots) || len(c.score) < len(e.slots) ||
@@ -94,55 +91,32 @@ func evictOldest[T any](cache map[string]T, lastUsed func(T) uint64) {
 
 // classKey identifies the equivalence class of a template.
 func (e *Engine) classKey(tmpl Template) string {
-	if len(tmpl.Spec.constraints) == 0 && e.antiAffinityTerms == 0 || tmpl.Spec.onlyRequests {
+	if !e.DependsOnOtherPods(tmpl) || tmpl.Spec.onlyRequests ||
+		len(tmpl.Spec.constraints)+len(e.matchingAntiAffinity(tmpl.Labels)) == 0 {
 		return tmpl.Spec.FitKey
 	}
 
 	ls := tmpl.Labels
-	if ls.classSpec == tmpl.Spec && ls.classEpoch == e.antiAffinityEpoch {
-		return ls.classKey
+	if ls.classSpec != tmpl.Spec || ls.classEpoch != e.antiAffinityEpoch {
+		ls.classKey = tmpl.Spec.FitKey + string(e.topologyStateKey(tmpl))
+		ls.classSpec, ls.classEpoch = tmpl.Spec, e.antiAffinityEpoch
 	}
-
-	b := KeyBuilder(tmpl.Spec.FitKey)
-	if tmpl.Spec.CountsOnOthers { // see recountReservations
-		b.AddStrings(tmpl.Spec.Gang)
-	}
-	for i := range tmpl.Spec.constraints {
-		if c := tmpl.Spec.constraints[i].counter; c != nil {
-			b.AddInts(int64(c.id))
-		}
-		b.AddInts(BoolToInt(e.matchesSelf(&tmpl.Spec.constraints[i], ls)))
-	}
-
-	for _, c := range e.matchingAntiAffinity(ls) {
-		b.AddInts(int64(c.id))
-	}
-
-	ls.classKey, ls.classSpec, ls.classEpoch = string(b), tmpl.Spec, e.antiAffinityEpoch
 	return ls.classKey
 }
 
 // ClassOf returns the key of a template's equivalence class, valid until AntiAffinityEpoch changes. It also reports
 // whether feasibility depends on other pods, through constraints or volumes.
 func (e *Engine) ClassOf(tmpl Template) (key string, related bool) {
-	return e.classKey(tmpl), len(tmpl.Spec.constraints)+len(tmpl.Spec.Volumes) > 0 ||
-		e.antiAffinityTerms > 0 && len(e.matchingAntiAffinity(tmpl.Labels)) > 0
+	key = e.classKey(tmpl)
+	return key, len(key) > len(tmpl.Spec.FitKey) || len(tmpl.Spec.Volumes) > 0 // only constraints add to the key
 }
 
 // AntiAffinityEpoch changes whenever the anti-affinity terms that match some pod may have changed.
 func (e *Engine) AntiAffinityEpoch() uint64 { return e.antiAffinityEpoch }
 
 func (e *Engine) buildClass(c *equivalenceClass) {
-	n := len(e.slots)
-	size := 1 << bits.Len(uint(max(n-1, 0)))
-	c.penalty = make([]int32, size)
-	c.score = make([]int64, size)
-
-	c.positions = nil
-	for i := range c.penalty {
-		c.penalty[i], c.score[i] = penaltyUnknown, infeasible
-	}
-
+	size := 1 << bits.Len(uint(max(len(e.slots)-1, 0)))
+	c.penalty, c.score = slices.Repeat([]int32{penaltyUnknown}, size), slices.Repeat([]int64{infeasible}, size)
 	if e.packing != nil {
 		c.outcomes, c.request = make([]packingOutcome, size), e.packingRequestOf(c.Spec)
 	}
@@ -154,13 +128,12 @@ func (e *Engine) buildClass(c *equivalenceClass) {
 
 // partitionIntoCells creates one cell for each combination of multi-node domains, or a single cell if there are none.
 func (e *Engine) partitionIntoCells(c *equivalenceClass, size int) {
-	wide := false
-	for i := range c.counts {
-		wide = wide || !c.counts[i].perNode
+	beats := func(a, b int32) bool { // ties go to the first node by name
+		return c.score[a] < c.score[b] || c.score[a] == c.score[b] && e.nameRank[a] < e.nameRank[b]
 	}
 
-	if !wide {
-		c.cells = []cell{{tree: make([]int32, 2*size), size: size}}
+	if !slices.ContainsFunc(c.counts, func(r domainCounts) bool { return !r.perNode }) {
+		c.cells, c.positions = []cell{{winnerTree: newWinnerTree(size, beats)}}, nil
 		return
 	}
 
@@ -193,41 +166,33 @@ func (e *Engine) partitionIntoCells(c *equivalenceClass, size int) {
 	}
 
 	for i := range c.cells {
-		x := &c.cells[i]
-		x.size = 1 << bits.Len(uint(count[i]-1))
-		x.tree = make([]int32, 2*x.size)
+		c.cells[i].winnerTree = newWinnerTree(int(count[i]), beats)
 	}
 }
 
-// scoreAllNodes scores every node and rebuilds the trees.
+// scoreAllNodes scores every node again.
 func (e *Engine) scoreAllNodes(c *equivalenceClass) {
 	c.needsRescore = false
-	for i := range c.cells {
-		x := &c.cells[i]
-		for j := range x.tree {
-			x.tree[j] = -1
-		}
-	}
-
 	for i, n := range e.slots {
-		c.score[i] = e.filterAndScore(c, i)
-		if n == nil || c.score[i] == infeasible {
-			continue
-		}
-
-		if e.packing != nil {
-			c.outcomes[i] = e.packingOutcomeOf(c, i)
-		} else {
-			x, leaf := c.leafOf(i)
-			x.tree[x.size+leaf] = int32(i)
+		if n != nil {
+			e.rescore(c, i)
 		}
 	}
+}
 
-	for i := range c.cells {
-		x := &c.cells[i]
-		for j := x.size - 1; j > 0; j-- {
-			x.tree[j] = e.betterSlot(c, x.tree[2*j], x.tree[2*j+1])
-		}
+// rescore brings the score of slot i, and its place in the trees, up to date.
+func (e *Engine) rescore(c *equivalenceClass, i int) {
+	// After a static change the slot may hold another node, which ties differently.
+	old, staticChanged := c.score[i], c.penalty[i] == penaltyUnknown
+	c.score[i] = e.filterAndScore(c, i)
+	isFeasible := c.score[i] != infeasible
+
+	switch {
+	case e.packing != nil && isFeasible:
+		c.outcomes[i] = e.packingOutcomeOf(c, i)
+	case e.packing == nil && (c.score[i] != old || staticChanged && isFeasible):
+		x, leaf := c.leafOf(i)
+		x.set(leaf, int32(i), isFeasible)
 	}
 }
 
@@ -248,57 +213,14 @@ func (e *Engine) updateClass(c *equivalenceClass) {
 		if entry&1 != 0 {
 			c.penalty[i] = penaltyUnknown
 		}
-		if e.lastChange[i] != c.cursor {
-			continue // a later entry names the same slot
+		if e.lastChange[i] == c.cursor { // otherwise a later entry names the same slot
+			e.rescore(c, i)
 		}
-
-		staticChanged := c.penalty[i] == penaltyUnknown
-		v := e.filterAndScore(c, i)
-		if e.packing != nil {
-			c.score[i] = v
-			if v != infeasible {
-				c.outcomes[i] = e.packingOutcomeOf(c, i)
-			}
-			continue
-		}
-
-		if v == c.score[i] && !staticChanged {
-			// After a static change the slot may hold another node, which ties differently.
-			continue
-		}
-
-		c.score[i] = v
-		e.setLeaf(c, i, v != infeasible)
 	}
 
 	if c.needsRescore {
 		e.scoreAllNodes(c)
 	}
-}
-
-// setLeaf lets slot i compete in its tree, or takes it out.
-func (e *Engine) setLeaf(c *equivalenceClass, i int, competes bool) {
-	x, leaf := c.leafOf(i)
-	j := x.size + leaf
-	x.tree[j] = -1
-	if competes {
-		x.tree[j] = int32(i)
-	}
-
-	for j >>= 1; j > 0; j >>= 1 {
-		x.tree[j] = e.betterSlot(c, x.tree[2*j], x.tree[2*j+1])
-	}
-}
-
-// betterSlot returns the slot with the lower score. Ties go to the first node by name.
-func (e *Engine) betterSlot(c *equivalenceClass, a, b int32) int32 {
-	switch {
-	case a < 0:
-		return b
-	case b < 0 || c.score[a] < c.score[b] || c.score[a] == c.score[b] && e.nameRank[a] < e.nameRank[b]:
-		return a
-	}
-	return b
 }
 
 // bestNodeOfClass returns the best feasible node, or nil, and the device for the pod's share.
@@ -310,7 +232,7 @@ func (e *Engine) bestNodeOfClass(c *equivalenceClass) (*Node, int32) {
 	best, least := int32(-1), infeasible
 	for i := range c.cells {
 		x := &c.cells[i]
-		at := x.tree[1]
+		at := x.best()
 		if at < 0 {
 			continue
 		}
@@ -333,10 +255,7 @@ func (e *Engine) nodeAndDevice(slot int32, sp *Spec) (*Node, int32) {
 	if slot < 0 {
 		return nil, 0
 	}
-	if n := e.slots[slot]; sp.Share.Milli > 0 {
-		return n, n.defaultDevice(sp.Share)
-	}
-	return e.slots[slot], 0
+	return e.slots[slot], e.slots[slot].DeviceFor(sp)
 }
 
 // checkCell returns the penalty of a cell's domains, and whether they allow another pod of the class.
@@ -371,10 +290,7 @@ func (e *Engine) filterAndScore(c *equivalenceClass, i int) int64 {
 		}
 	}
 
-	if c.penalty[i] == penaltyRejected || n.firstPortConflict(c.Spec) >= 0 {
-		return infeasible
-	}
-	if !e.fitsResourcesAndVolumes(c.Spec, i) {
+	if c.penalty[i] == penaltyRejected || n.hasPortOf(c.Spec) || !e.fitsResourcesAndVolumes(c.Spec, i) {
 		return infeasible
 	}
 

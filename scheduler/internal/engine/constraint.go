@@ -15,12 +15,15 @@ type PodMatcher struct {
 	Selector          *clusterparts.Selector // nil matches no pod
 	Namespaces        []string               // the pod must be in one of these namespaces,
 	NamespaceSelector *clusterparts.Selector // or in a namespace whose labels match
+	TopologyKey       string                 // of the constraint; it has no part in the matching
 }
 
-// SpreadConstraint is a topology spread constraint, without its topology key.
+// SpreadConstraint is a topology spread constraint.
 type SpreadConstraint struct {
-	MaxSkew, MinDomains         int32
+	MaxSkew                     int32
+	TopologyKey                 string
 	Selector                    *clusterparts.Selector
+	MinDomains                  int32
 	Soft                        bool // ScheduleAnyway
 	IgnoreAffinity, HonorTaints bool
 }
@@ -40,69 +43,66 @@ type constraintKind uint8
 const (
 	hardSpread constraintKind = iota
 	requiredAffinity
-	requiredAntiAffinity
-	existingAntiAffinity // a term of another pod that matches this one
+	requiredAntiAffinity // of the pod itself, or of another pod that matches it
+	nearGang             // see NearGang
 	softSpread
 	preferredAffinity
 )
 
 func (sp *Spec) usedCounters() []*podCounter {
-	l := slices.Clone(sp.ownerCounters)
+	l := append(slices.Clone(sp.ownerCounters), sp.members)
 	for _, b := range sp.constraints {
-		if b.counter != nil {
-			l = append(l, b.counter)
-		}
+		l = append(l, b.counter)
 	}
-	return l
+	return slices.DeleteFunc(l, func(c *podCounter) bool { return c == nil })
 }
 
 // AddSpread adds a topology spread constraint over the pods of a namespace to sp.
-func (e *Engine) AddSpread(sp *Spec, namespace, topology string, t *SpreadConstraint) {
-	b := podConstraint{kind: hardSpread, spread: t}
+func (e *Engine) AddSpread(sp *Spec, namespace string, t SpreadConstraint) {
+	b := podConstraint{kind: hardSpread, spread: &t}
 	if t.Soft {
 		b.kind = softSpread
 	}
 	if !t.Selector.Empty() { // an empty selector counts only the incoming pod, as in kube-scheduler 1.37
 		b.counter = e.internCounter(podCounter{
 			skipTerminating: true,
-			matchers:        []PodMatcher{{t.Selector, []string{namespace}, nil}},
+			matchers:        []PodMatcher{{Selector: t.Selector, Namespaces: []string{namespace}}},
 		})
 	}
 
-	e.addConstraint(sp, b, topology)
+	e.addConstraint(sp, b, t.TopologyKey)
 }
 
 // AddAffinity adds required pod affinity to sp: for each topology, the node's domain must have a pod that satisfies all
 // matchers.
-func (e *Engine) AddAffinity(sp *Spec, match []PodMatcher, topologies []string) {
-	all := e.internCounter(podCounter{matchers: match})
-	for _, t := range topologies {
-		e.addConstraint(sp, podConstraint{kind: requiredAffinity, counter: all}, t)
+func (e *Engine) AddAffinity(sp *Spec, match []PodMatcher) {
+	for _, m := range match {
+		all := e.internCounter(podCounter{matchers: match})
+		e.addConstraint(sp, podConstraint{kind: requiredAffinity, counter: all}, m.TopologyKey)
 	}
 }
 
 // AddAntiAffinity adds required pod anti-affinity to sp. It applies in both directions.
-func (e *Engine) AddAntiAffinity(sp *Spec, m PodMatcher, topology string) {
+func (e *Engine) AddAntiAffinity(sp *Spec, m PodMatcher) {
 	e.addConstraint(sp, podConstraint{
 		kind:    requiredAntiAffinity,
 		counter: e.internCounter(podCounter{matchers: []PodMatcher{m}}),
-	}, topology)
+	}, m.TopologyKey)
 	sp.ownerCounters = append(sp.ownerCounters, e.internCounter(podCounter{
 		matchers:     []PodMatcher{m},
 		countsOwners: true,
-		topology:     e.topologyID(topology),
-		topologyKey:  topology,
+		topology:     e.topologyID(m.TopologyKey),
 	}))
 }
 
 // AddPreferredAffinity penalizes, by weight, the domains that have no matching pod. A negative weight penalizes the
 // others, once for each such pod.
-func (e *Engine) AddPreferredAffinity(sp *Spec, m PodMatcher, topology string, weight int32) {
+func (e *Engine) AddPreferredAffinity(sp *Spec, m PodMatcher, weight int32) {
 	e.addConstraint(sp, podConstraint{
 		kind:    preferredAffinity,
 		weight:  int64(weight),
 		counter: e.internCounter(podCounter{matchers: []PodMatcher{m}}),
-	}, topology)
+	}, m.TopologyKey)
 }
 
 func (e *Engine) addConstraint(sp *Spec, b podConstraint, key string) {

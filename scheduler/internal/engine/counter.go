@@ -9,15 +9,15 @@ import (
 )
 
 // podCounter counts pods on each node: either the pods that satisfy all matchers or, with countsOwners, the pods that
-// declare the matcher as an anti-affinity term.
+// declare the matcher as an anti-affinity term, or the running members of a gang.
 type podCounter struct {
 	id              int32 // never reused
 	refs            int   // specs with pods that use it; at 0 it may be dropped
 	matchers        []PodMatcher
+	gang            string
 	countsOwners    bool
-	skipTerminating bool // terminating pods are not counted
-	topology        int  // with countsOwners: the ID of the term's topology
-	topologyKey     string
+	skipTerminating bool               // terminating pods are not counted
+	topology        int                // with countsOwners: the ID of the term's topology
 	nodes           []*Node            // those on which it is not 0
 	reservedNodes   map[*Node]struct{} // at least those with a nominated pod that it would count
 }
@@ -67,6 +67,7 @@ func (e *Engine) noteAllNominations() {
 func (e *Engine) internCounter(c podCounter) *podCounter {
 	var b KeyBuilder
 	b.AddInts(BoolToInt(c.countsOwners), BoolToInt(c.skipTerminating), int64(c.topology), int64(len(c.matchers)))
+	b.AddStrings(c.gang)
 	for _, m := range c.matchers {
 		b.AddStrings(m.Selector.String(), m.NamespaceSelector.String(), strconv.Itoa(len(m.Namespaces)))
 		b.AddStrings(m.Namespaces...)
@@ -80,9 +81,11 @@ func (e *Engine) internCounter(c podCounter) *podCounter {
 	c.id = e.lastCounterID
 	e.counters[string(b)] = &c
 	e.unusedCounters++ // until RetainTemplate
-	u := e.usersOf(e.rarestLabel(&c))
-	u.counters = append(u.counters, &c)
-	e.countExistingPods(&c, u.sets)
+	if c.gang == "" {  // a gang's counter is older than its first pod, and reads no labels
+		u := e.usersOf(e.rarestLabel(&c))
+		u.counters = append(u.counters, &c)
+		e.countExistingPods(&c, u.sets)
+	}
 	return &c
 }
 
@@ -176,15 +179,15 @@ func maskOfCounter(id int32) CounterMask { return 1 << (id & 63) }
 // CountersOf returns the counters that can decide whether a pod of the template fits: those of its constraints, of the
 // anti-affinity terms that it has or matches, and of the preemptors' constraints that count it.
 func (e *Engine) CountersOf(tmpl Template) (mask CounterMask) {
-	for _, b := range tmpl.Spec.constraints {
-		if b.counter != nil {
-			mask |= maskOfCounter(b.counter.id)
+	for _, constraints := range [][]podConstraint{tmpl.Spec.constraints, e.matchingAntiAffinity(tmpl.Labels)} {
+		for _, b := range constraints {
+			if b.counter != nil {
+				mask |= maskOfCounter(b.counter.id)
+			}
 		}
 	}
 
-	for _, counters := range [][]*podCounter{
-		e.matchingAntiAffinity(tmpl.Labels), tmpl.Labels.counters, tmpl.Spec.ownerCounters,
-	} {
+	for _, counters := range [][]*podCounter{tmpl.Labels.counters, tmpl.Spec.ownerCounters} {
 		for _, c := range counters {
 			mask |= maskOfCounter(c.id)
 		}

@@ -39,20 +39,16 @@ func (n *Node) tightestDevice(sh Share) (best *sharedDevice) {
 	return best
 }
 
-// defaultDevice returns the tightest shared device that fits the share, or else an idle one.
-func (n *Node) defaultDevice(sh Share) int32 {
-	if p := n.tightestDevice(sh); p != nil {
-		return p.id
-	}
-	return n.deviceWithFree(sh, WholeDevice)
-}
-
-// DeviceFor returns the device that the spec's share would use, or 0 if it has no share.
+// DeviceFor returns the tightest shared device that fits the spec's share, or else an idle one. It returns 0 if the
+// spec has no share.
 func (n *Node) DeviceFor(sp *Spec) int32 {
 	if sp.Share.Milli == 0 {
 		return 0
 	}
-	return n.defaultDevice(sp.Share)
+	if p := n.tightestDevice(sp.Share); p != nil {
+		return p.id
+	}
+	return n.deviceWithFree(sp.Share, WholeDevice)
 }
 
 // deviceWithFree returns the lowest ID of a device with exactly this much left. WholeDevice selects an idle device.
@@ -91,7 +87,7 @@ func (n *Node) accountShare(sh Share, id, delta int32) {
 	if p == nil {
 		n.devices = append(n.devices, sharedDevice{resource: sh.Resource, id: id, free: WholeDevice})
 		p = &n.devices[len(n.devices)-1]
-		n.requested = growAmounts(n.requested, int(sh.Resource))
+		n.requested = growTo(n.requested, int(sh.Resource)+1)
 		n.requested[sh.Resource]++
 	}
 

@@ -97,7 +97,13 @@ func (l *eligibleNodes) isEligibleNode(e *Engine, n *Node) bool {
 		(!r.spread.HonorTaints || result&ToleratesTaints != 0)
 }
 
-func growTo[T any](l []T, length int) []T { return append(l, make([]T, max(length-len(l), 0))...) }
+// growTo appends zeros to a slice that is shorter than length.
+func growTo[T any](l []T, length int) []T {
+	if len(l) >= length {
+		return l
+	}
+	return append(l, make([]T, length-len(l))...)
+}
 
 // sparseCounts is an array of counts that takes memory only for the pages that were written. Most workloads run on few
 // of the nodes. The zero value holds zeros.
@@ -114,9 +120,7 @@ func (s *sparseCounts) at(i int32) int32 {
 
 func (s *sparseCounts) add(i, delta int32) {
 	page := int(i / pageSize)
-	if page >= len(s.pages) {
-		s.pages = growTo(s.pages, page+1)
-	}
+	s.pages = growTo(s.pages, page+1)
 	if s.pages[page] == nil {
 		s.pages[page] = new([pageSize]int32)
 	}
@@ -136,8 +140,7 @@ func (s *sparseCounts) clone() sparseCounts {
 	pages := make([]*[pageSize]int32, len(s.pages))
 	for i, page := range s.pages {
 		if page != nil {
-			counts := *page
-			pages[i] = &counts
+			pages[i] = new(*page)
 		}
 	}
 	return sparseCounts{pages}

@@ -48,6 +48,14 @@ type Events struct {
 	// Something changed that can affect other nodes: counted pods, quotas, gangs, volumes.
 	ClusterChanged bool
 	Counters       CounterMask // the counters whose numbers or eligible nodes may have changed
+	IsSimulated    bool        // nobody reads its ImprovedNodes
+}
+
+// NoteImproved adds a node to ImprovedNodes.
+func (ev *Events) NoteImproved(name string) {
+	if !ev.IsSimulated {
+		ev.ImprovedNodes = WithMember(ev.ImprovedNodes, name, true)
+	}
 }
 
 // Engine holds the nodes and the caches over them. Create it with New.

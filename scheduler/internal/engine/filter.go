@@ -1,6 +1,9 @@
 package engine
 
-import "slices"
+import (
+	"math"
+	"slices"
+)
 
 // FilterNode returns the first filter failure on a known node, or the zero value if the pod fits.
 func (e *Engine) FilterNode(tmpl Template, n *Node) Refusal {
@@ -23,45 +26,67 @@ func (e *Engine) filterWithoutFallback(tmpl Template, n *Node) Refusal {
 
 func (e *Engine) mayBeRejectedForOtherPods(tmpl Template) bool {
 	isRequired := func(c podConstraint) bool { return c.kind != softSpread && c.kind != preferredAffinity }
-	return slices.ContainsFunc(tmpl.Spec.constraints, isRequired) ||
-		e.antiAffinityTerms > 0 && len(e.matchingAntiAffinity(tmpl.Labels)) > 0
+	return slices.ContainsFunc(tmpl.Spec.constraints, isRequired) || len(e.matchingAntiAffinity(tmpl.Labels)) > 0
 }
 
 // runFilters returns the first filter failure on a node, or the zero value if the pod fits. It skips inter-pod
 // constraints.
-func (e *Engine) runFilters(sp *Spec, n *Node) Refusal {
+func (e *Engine) runFilters(sp *Spec, n *Node) (first Refusal) {
 	if n.cordoned {
 		return Refusal{FilterCordon, ""}
 	}
-	if len(sp.Volumes) > 0 && sp.VolumeRefusal != (Refusal{}) {
-		return sp.VolumeRefusal
-	}
-	if e.staticResult(sp, n.slot)&PassesStatic == 0 {
-		return n.Static.StaticRefusals(sp)[0]
+
+	e.visitFailures(sp, n, func(f FilterFailure) bool {
+		first = f.Refusal
+		return false
+	})
+	return first
+}
+
+// visitFailures reports the failures of all filters but the inter-pod constraints, in order, while visit asks for more.
+func (e *Engine) visitFailures(sp *Spec, n *Node, visit func(FilterFailure) (more bool)) {
+	if sp.VolumeRefusal != (Refusal{}) && !visit(FilterFailure{Refusal: sp.VolumeRefusal}) {
+		return
 	}
 
-	if i := n.firstPortConflict(sp); i >= 0 {
-		return Refusal{FilterPorts, sp.Ports[i].String()}
+	if e.staticResult(sp, n.slot)&PassesStatic == 0 {
+		for _, r := range n.Static.StaticRefusals(sp) {
+			if !visit(FilterFailure{Refusal: r}) {
+				return
+			}
+		}
+	}
+
+	for _, h := range sp.Ports {
+		if n.hasPort(h) && !visit(FilterFailure{Refusal: Refusal{FilterPorts, h.String()}}) {
+			return
+		}
 	}
 
 	for _, d := range sp.Requests {
-		switch {
-		case n.Free(d.Resource) >= d.Amount:
-		case amountAt(n.allocatable, d.Resource) < d.Amount && d.Resource != 0:
-			return Refusal{FilterCapacity, e.resourceNames[d.Resource]}
-		default:
-			return Refusal{FilterResources, e.resourceNames[d.Resource]}
+		if have := n.Free(d.Resource); have < d.Amount {
+			filter := FilterResources
+			if d.Resource != 0 && n.allocatableOf(d.Resource) < d.Amount {
+				filter = FilterCapacity
+			}
+			if !visit(FilterFailure{Refusal{filter, e.resourceNames[d.Resource]}, d.Amount, have}) {
+				return
+			}
 		}
 	}
 
 	if sh := sp.Share; sh.Milli > 0 && !n.shareFits(sp, n.Free(int(sh.Resource))) {
-		return Refusal{FilterResources, sharePrefix + e.resourceNames[sh.Resource]}
+		r := Refusal{FilterResources, sharePrefix + e.resourceNames[sh.Resource]}
+		if !visit(FilterFailure{r, int64(sh.Milli), int64(append(n.freeShares(int(sh.Resource)), 0)[0])}) {
+			return
+		}
 	}
 
-	if len(sp.Volumes) > 0 {
-		return e.filterVolumes(sp, n)
+	if len(sp.Volumes) > 0 && sp.VolumeRefusal == (Refusal{}) {
+		if r := e.filterVolumes(sp, n); r != (Refusal{}) {
+			visit(FilterFailure{Refusal: r})
+		}
 	}
-	return Refusal{}
 }
 
 func (e *Engine) fitsResourcesAndVolumes(sp *Spec, i int) bool {
@@ -74,23 +99,11 @@ func (e *Engine) fitsResourcesAndVolumes(sp *Spec, i int) bool {
 		(len(sp.Volumes) == 0 || sp.VolumeRefusal == Refusal{} && e.filterVolumes(sp, e.slots[i]) == Refusal{})
 }
 
-// FitsWithoutClass reports whether a pod fits on a node, without building its equivalence class.
-func (e *Engine) FitsWithoutClass(tmpl Template, n *Node) (device int32, ok bool) {
-	e.refreshDerivedState()
-	if e.filterWithoutFallback(tmpl, n) != (Refusal{}) {
-		return 0, false
-	}
-	return n.DeviceFor(tmpl.Spec), true
-}
+// hasPort reports whether a host port is in use on the node, or reserved.
+func (n *Node) hasPort(h HostPort) bool { return slices.ContainsFunc(n.Ports, h.conflictsWith) }
 
-// firstPortConflict returns the index of the spec's first host port that is in use on the node, or -1.
-func (n *Node) firstPortConflict(sp *Spec) int {
-	for i, h := range sp.Ports {
-		if slices.ContainsFunc(n.Ports, h.conflictsWith) {
-			return i
-		}
-	}
-	return -1
+func (n *Node) hasPortOf(sp *Spec) bool {
+	return len(sp.Ports) > 0 && slices.ContainsFunc(sp.Ports, n.hasPort)
 }
 
 // FilterFailure is a Refusal with, for resources, the requested and the free amount.
@@ -101,56 +114,42 @@ type FilterFailure struct {
 
 // FilterFailures returns all filter failures on a known node, in filter order.
 func (e *Engine) FilterFailures(tmpl Template, n *Node) (all []FilterFailure) {
-	sp := tmpl.Spec
-	if sp.VolumeRefusal != (Refusal{}) {
-		all = append(all, FilterFailure{Refusal: sp.VolumeRefusal})
-	}
-
-	for _, r := range n.Static.StaticRefusals(sp) {
-		all = append(all, FilterFailure{Refusal: r})
-	}
-
-	for _, h := range sp.Ports {
-		if slices.ContainsFunc(n.Ports, h.conflictsWith) {
-			all = append(all, FilterFailure{Refusal: Refusal{FilterPorts, h.String()}})
-		}
-	}
-
-	for _, d := range sp.Requests {
-		if have := n.Free(d.Resource); have < d.Amount {
-			f := FilterResources
-			if d.Resource != 0 && n.allocatableOf(d.Resource) < d.Amount {
-				f = FilterCapacity
-			}
-			all = append(all, FilterFailure{Refusal{f, e.resourceNames[d.Resource]}, d.Amount, have})
-		}
-	}
-
-	if sh := sp.Share; sh.Milli > 0 && !n.shareFits(sp, n.Free(int(sh.Resource))) {
-		o := FilterFailure{
-			Refusal: Refusal{FilterResources, sharePrefix + e.resourceNames[sh.Resource]},
-			Need:    int64(sh.Milli),
-		}
-		if l := n.freeShares(int(sh.Resource)); len(l) > 0 {
-			o.Have = int64(l[0])
-		}
-		all = append(all, o)
-	}
-
-	if len(sp.Volumes) > 0 && sp.VolumeRefusal == (Refusal{}) {
-		if r := e.filterVolumes(sp, n); r != (Refusal{}) {
-			all = append(all, FilterFailure{Refusal: r})
-		}
-	}
+	e.visitFailures(tmpl.Spec, n, func(f FilterFailure) bool {
+		all = append(all, f)
+		return true
+	})
 
 	c := e.topologyStateFor(tmpl)
 	for i := range c.counts {
-		r := &c.counts[i]
-		_, ok := r.checkDomain(c, n.domains[r.topology])
-		if !ok || len(n.nominated) > 0 && !r.allowsWithNominated(c, n) {
+		if r := &c.counts[i]; !r.allowsNode(c, n) {
 			all = append(all, FilterFailure{Refusal: r.toRefusal(n)})
 		}
 	}
 
 	return all
+}
+
+// CountFitting returns how many pods of a spec fit on a known node, ignoring inter-pod constraints and volumes.
+func (n *Node) CountFitting(sp *Spec) int64 {
+	room := int64(math.MaxInt32)
+	for _, d := range sp.Requests {
+		room = min(room, n.Free(d.Resource)/d.Amount)
+	}
+
+	idle := n.Free(int(sp.Share.Resource))
+	if room <= 0 || idle < 0 || n.hasPortOf(sp) || n.Static.CheckStatic(sp)&PassesStatic == 0 {
+		return 0
+	}
+	if len(sp.Ports) > 0 {
+		room = 1
+	}
+
+	if sh := sp.Share; sh.Milli > 0 {
+		parts := idle * int64(WholeDevice/sh.Milli)
+		for _, left := range n.freeShares(int(sh.Resource)) {
+			parts += int64(left / sh.Milli)
+		}
+		room = min(room, parts)
+	}
+	return max(room, 0)
 }

@@ -24,8 +24,21 @@ type domainPods struct {
 	pods   int64
 }
 
-// Account adds the constraints of a pod on a known node (delta 1), or removes them (delta -1).
-func (all BoundConstraints) Account(p *Pod, n *Node, delta int64) {
+// ReadBoundConstraints collects the constraints of all bound pods that stay.
+func (e *Engine) ReadBoundConstraints() BoundConstraints {
+	all := BoundConstraints{}
+	for _, n := range e.byName {
+		for _, p := range n.Pods {
+			if !p.Terminating {
+				all.Move(p, nil, n)
+			}
+		}
+	}
+	return all
+}
+
+// Move takes the constraints of a pod from one known node, or nil, to another.
+func (all BoundConstraints) Move(p *Pod, from, to *Node) {
 	for i := range p.Spec.constraints {
 		c := &p.Spec.constraints[i]
 		if c.kind == requiredAntiAffinity { // the filters keep it in both directions
@@ -41,13 +54,19 @@ func (all BoundConstraints) Account(p *Pod, n *Node, delta int64) {
 			all[c.counter] = list
 		}
 
-		b, d := list[at], n.domains[c.topology]
-		j, found := slices.BinarySearchFunc(b.holders, d, func(h domainPods, d int32) int { return int(h.domain - d) })
-		if !found {
-			b.holders = slices.Insert(b.holders, j, domainPods{domain: d})
+		list[at].addHolders(to.domains[c.topology], 1)
+		if from != nil {
+			list[at].addHolders(from.domains[c.topology], -1)
 		}
-		b.holders[j].pods += delta
 	}
+}
+
+func (b *boundConstraint) addHolders(d int32, pods int64) {
+	j, found := slices.BinarySearchFunc(b.holders, d, func(h domainPods, d int32) int { return int(h.domain - d) })
+	if !found {
+		b.holders = slices.Insert(b.holders, j, domainPods{domain: d})
+	}
+	b.holders[j].pods += pods
 }
 
 // PenaltyAround returns that part of the penalties of all bound pods which can change if p moves. p is on the node n.

@@ -29,7 +29,7 @@ type Node struct {
 	labels         clusterparts.Labels
 	declared       map[string]int64
 	softTainted    bool
-	cordoned       bool  // see Cordon
+	cordoned       bool  // see SetCordoned
 	plannedVictims int32 // see AccountVictim
 	slot           int
 	allocatable    []int64 // by resource ID, with overcommit applied
@@ -55,13 +55,6 @@ func amountAt(l []int64, d int) int64 {
 	return 0
 }
 
-func growAmounts(l []int64, d int) []int64 {
-	for len(l) <= d {
-		l = append(l, 0)
-	}
-	return l
-}
-
 // SetNode adds or replaces a node; its pods stay. softTainted means that it has a PreferNoSchedule taint.
 func (e *Engine) SetNode(
 	name string, static StaticFilter, labels clusterparts.Labels, allocatable map[string]int64, softTainted bool,
@@ -82,7 +75,7 @@ func (e *Engine) SetNode(
 	}
 
 	e.markNodeChanged(n, true)
-	e.Events.ImprovedNodes[name] = struct{}{}
+	e.Events.NoteImproved(name)
 }
 
 // assignSlot marks a node as known and gives it a slot.
@@ -174,7 +167,7 @@ func (e *Engine) updateAllocatable(n *Node) {
 
 	for name, v := range n.declared {
 		d := e.ResourceID(name)
-		n.allocatable = growAmounts(n.allocatable, d)
+		n.allocatable = growTo(n.allocatable, d+1)
 		if p, ok := e.opts.Overcommit[name]; ok {
 			if v/100 > maxAllocatable/int64(p) {
 				v = maxAllocatable
@@ -187,14 +180,8 @@ func (e *Engine) updateAllocatable(n *Node) {
 	count(1)
 }
 
-// Cordon makes a node infeasible for all pods until Uncordon. It is for simulations; tolerations do not override it.
-func (e *Engine) Cordon(n *Node) {
-	n.cordoned = true
-	e.markNodeChanged(n, true)
-}
-
-// Uncordon reverses Cordon.
-func (e *Engine) Uncordon(n *Node) {
-	n.cordoned = false
+// SetCordoned makes a node infeasible for all pods, or ends that. It is for simulations; no toleration overrides it.
+func (e *Engine) SetCordoned(n *Node, isCordoned bool) {
+	n.cordoned = isCordoned
 	e.markNodeChanged(n, true)
 }

@@ -11,24 +11,20 @@ import (
 func (e *Engine) AccountNomination(p *Pod, delta int32) {
 	n := e.nodeOrPlaceholder(p.Nominated)
 	if delta > 0 {
-		if p.Spec.Share.Milli > 0 && p.Device == 0 {
-			p.Device = n.defaultDevice(p.Spec.Share)
+		if p.Device == 0 {
+			p.Device = n.DeviceFor(p.Spec)
 		}
 		n.nominated = append(n.nominated, p)
 		e.NominatedPods[p] = struct{}{}
 		e.noteNomination(p)
-		e.nomineesByPriority[p.Spec.Priority] = WithMember(e.nomineesByPriority[p.Spec.Priority], p, true)
 	} else {
 		i := slices.Index(n.nominated, p)
 		n.nominated = slices.Delete(n.nominated, i, i+1)
 		delete(e.NominatedPods, p)
-		delete(e.nomineesByPriority[p.Spec.Priority], p)
-		if len(e.nomineesByPriority[p.Spec.Priority]) == 0 {
-			delete(e.nomineesByPriority, p.Spec.Priority)
-		}
-		e.Events.ImprovedNodes[n.Name] = struct{}{}
+		e.Events.NoteImproved(n.Name)
 	}
 
+	fileUnder(e.nomineesByPriority, p.Spec.Priority, p, delta > 0)
 	if gang := p.Spec.Gang; gang != "" {
 		e.NomineesOfGang[gang] += int(delta)
 		if e.NomineesOfGang[gang] == 0 {
@@ -80,7 +76,7 @@ func (e *Engine) IsAffectedFromAfar(tmpl Template) bool {
 		switch r.kind {
 		case softSpread, preferredAffinity:
 			return false // they rule out no node
-		case requiredAntiAffinity, existingAntiAffinity:
+		case requiredAntiAffinity:
 			return !r.perNode
 		default:
 			// That is by the global minimum, or the exception for a group's first pod. For members, see fitsLast.
@@ -101,9 +97,6 @@ func (r *domainCounts) admitsInTurn() bool {
 
 // ReachEpoch changes whenever IsAffectedFromAfar may have changed for some template.
 func (e *Engine) ReachEpoch() uint64 { return e.antiAffinityEpoch + e.layoutGeneration }
-
-// IsCounted reports whether inter-pod constraints count a pod.
-func (p *Pod) IsCounted() bool { return len(p.Labels.counters)+len(p.Spec.ownerCounters) > 0 }
 
 // isFullOfReservations reports whether the node would have a pod's requests, share and host ports free without its
 // nominated pods.
@@ -137,11 +130,11 @@ func (e *Engine) FilterNodeForPod(p *Pod, n *Node) (r Refusal) {
 	return r
 }
 
-// FitsPlacement reports whether the pod fits on the node, and its share on the device. Device 0 stands for any: the pod
-// asked for no share when it was planned.
-func (e *Engine) FitsPlacement(p *Pod, n *Node, device int32) (ok bool) {
+// FitsPlacement reports whether the pod fits on the node with the filters of a template, and its share on the device.
+// Device 0 stands for any: the pod asked for no share when it was planned.
+func (e *Engine) FitsPlacement(p *Pod, tmpl Template, n *Node, device int32) (ok bool) {
 	check := func() {
-		ok = e.FilterNode(p.Template, n) == Refusal{} &&
+		ok = e.FilterNode(tmpl, n) == Refusal{} &&
 			(p.Spec.Share.Milli == 0 || device == 0 || n.deviceFits(p.Spec, device))
 	}
 

@@ -205,14 +205,10 @@ func newPackingModel(pods []workloadEntry, sets int, fragmentationOnly bool) *pa
 	m.pods, m.requestedMilli = pods, asked
 	m.minRequest = packingRequest{CPU: math.MaxInt32, Memory: math.MaxInt32, Share: WholeDevice}
 
-	var until []int
-	sum := 0
 	for i := range pods {
 		p := &pods[i]
 		part := float32(p.Count) / float32(count)
 		m.frequency = append(m.frequency, part)
-		sum += p.Count
-		until = append(until, sum)
 
 		if asks := p.deviceMilli() * float64(p.Count) / max(asked, 1); asks > 0 {
 			m.demand[p.NodeSet][0] += asks
@@ -236,8 +232,8 @@ func newPackingModel(pods []workloadEntry, sets int, fragmentationOnly bool) *pa
 				break
 			}
 			n, at := random.IntN(count), 0
-			for until[at] <= n {
-				at++
+			for ; n >= pods[at].Count; at++ {
+				n -= pods[at].Count
 			}
 			m.trials[t][i] = pods[at].packingRequest
 		}

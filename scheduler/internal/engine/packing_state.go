@@ -19,8 +19,7 @@ type packingState struct {
 	arrivalCount    int
 	retrainAt       int // the arrivalCount at which the model is trained again
 
-	nodeSets    []*Spec // by node set: a spec that passes the static filters on exactly those nodes; nil: all nodes
-	nodeSetIDs  map[string]int16
+	nodeSets    []*Spec          // by node set: a spec whose static filters pass exactly those nodes; nil: all nodes
 	nodeTypeIDs map[string]int16 // keyed by the node sets that a node belongs to
 	nodes       []packedNode     // by slot
 	staleSlots  []int32          // slots that changed since syncPackedNodes
@@ -114,19 +113,9 @@ func (e *Engine) maybeRetrainModel() {
 
 // summarizeArrivals returns the 512 most frequent requests, and numbers the sets of nodes that they select anew.
 func (ps *packingState) summarizeArrivals() []workloadEntry {
-	type countedArrival struct {
-		arrivalKey
-		n int
-	}
-
-	var arrivals []countedArrival
-	for a, n := range ps.arrivals {
-		arrivals = append(arrivals, countedArrival{a, n})
-	}
-
-	slices.SortFunc(arrivals, func(a, b countedArrival) int {
+	arrivals := slices.SortedFunc(maps.Keys(ps.arrivals), func(a, b arrivalKey) int {
 		return cmp.Or(
-			cmp.Compare(b.n, a.n),
+			cmp.Compare(ps.arrivals[b], ps.arrivals[a]),
 			cmp.Compare(a.CPU, b.CPU),
 			cmp.Compare(a.Memory, b.Memory),
 			cmp.Compare(a.Devices, b.Devices),
@@ -137,19 +126,20 @@ func (ps *packingState) summarizeArrivals() []workloadEntry {
 	arrivals = arrivals[:min(len(arrivals), 512)]
 
 	ps.nodeSets = nil
-	ps.nodeSetIDs = map[string]int16{}
+	nodeSetIDs := map[string]int16{}
 	ps.nodeTypeIDs = map[string]int16{}
 
 	var workload []workloadEntry
 	for _, a := range arrivals {
-		set, known := ps.nodeSetIDs[a.staticKey]
+		set, known := nodeSetIDs[a.staticKey]
 		if !known {
 			set = int16(len(ps.nodeSets))
-			ps.nodeSetIDs[a.staticKey] = set
+			nodeSetIDs[a.staticKey] = set
 			ps.nodeSets = append(ps.nodeSets, ps.specByStaticKey[a.staticKey])
 		}
-		a.NodeSet = set
-		workload = append(workload, workloadEntry{packingRequest: a.packingRequest, Count: a.n})
+		entry := workloadEntry{packingRequest: a.packingRequest, Count: ps.arrivals[a]}
+		entry.NodeSet = set
+		workload = append(workload, entry)
 	}
 
 	return workload
@@ -311,13 +301,9 @@ func (e *Engine) bestPackedNode(c *equivalenceClass) (*Node, int32) {
 
 	cellPenalty := make([]int64, len(c.cells)) // infeasible if the cell is ruled out
 	for i := range c.cells {
-		cellPenalty[i] = 0
-		if c.positions != nil {
-			cost, ok := c.checkCell(&c.cells[i])
+		cellPenalty[i] = infeasible
+		if cost, ok := c.checkCell(&c.cells[i]); ok {
 			cellPenalty[i] = scoreOfPenalty(cost)
-			if !ok {
-				cellPenalty[i] = infeasible
-			}
 		}
 	}
 

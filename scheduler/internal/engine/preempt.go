@@ -39,7 +39,8 @@ func (e *Engine) FindPreemption(tmpl Template, withinBudget bool, isExcluded fun
 	isRepeatable := query.isBound && len(tmpl.Spec.Volumes) == 0
 	isHopeless := isRepeatable && cache.lastFailure == e.describeSearch(tmpl, withinBudget)
 
-	for n, bound := range cache.candidates(e) {
+	for slot := range cache.tree.ascending {
+		n, bound := e.slots[slot], cache.costs[slot]
 		if isHopeless || withinBudget && bound.violations > 0 || !beatsBest(n, bound) ||
 			found >= maxDryRunCandidates {
 			break
@@ -96,19 +97,10 @@ func (e *Engine) needsDryRun(tmpl Template) bool {
 		tmpl.Spec.VolumeRefusal != Refusal{}
 }
 
-// listRepellers returns the counters of the pods with which an anti-affinity lets the template share no node.
-func (e *Engine) listRepellers(tmpl Template) (repellers []repeller) {
-	for _, c := range tmpl.Spec.constraints {
-		if c.kind == requiredAntiAffinity {
-			repellers = append(repellers, repeller{c.counter, c.topology})
-		}
-	}
-	if e.antiAffinityTerms > 0 {
-		for _, c := range e.matchingAntiAffinity(tmpl.Labels) {
-			repellers = append(repellers, repeller{c, c.topology})
-		}
-	}
-	return repellers
+// listRepellers returns the anti-affinities that apply to a template.
+func (e *Engine) listRepellers(tmpl Template) []podConstraint {
+	all := slices.Concat(tmpl.Spec.constraints, e.matchingAntiAffinity(tmpl.Labels))
+	return slices.DeleteFunc(all, func(c podConstraint) bool { return c.kind != requiredAntiAffinity })
 }
 
 // CanPreemptOn reports whether a pod would fit on a known node after preempting pods, or displacing nominations, of

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"maps"
 	"slices"
+	"strings"
 )
 
 // A reservation is a nomination that a plan has made. It keeps other pods out of the domains and volumes that its pod
@@ -21,7 +22,7 @@ type reservationIndex struct {
 
 // ReachesOtherNodes reports whether the nomination of a pod can keep other pods off other nodes.
 func (p *Pod) ReachesOtherNodes() bool {
-	return p.HasPreempted && (p.IsCounted() || len(p.Spec.constraints)+len(p.Spec.Volumes) > 0)
+	return p.HasPreempted && len(p.Labels.counters)+len(p.Spec.constraints)+len(p.Spec.Volumes) > 0
 }
 
 // accountReservation is the part of AccountNomination that concerns other nodes.
@@ -52,28 +53,33 @@ func (e *Engine) accountReservation(p *Pod, n *Node, delta int32) {
 			index.byCounter[c.counter] = specs
 		}
 
-		specs[p.Spec] = WithMember(specs[p.Spec], p, delta > 0)
-		if len(specs[p.Spec]) == 0 {
-			delete(specs, p.Spec)
-		}
+		fileUnder(specs, p.Spec, p, delta > 0)
 		if len(specs) == 0 {
 			delete(index.byCounter, c.counter)
 		}
 	}
 }
 
-// WithMember adds a pod to a set, which may be nil, or removes it.
-func WithMember(set map[*Pod]struct{}, p *Pod, isMember bool) map[*Pod]struct{} {
+// WithMember adds a key to a set, which may be nil, or removes it.
+func WithMember[K comparable](set map[K]struct{}, key K, isMember bool) map[K]struct{} {
 	if set == nil {
-		set = map[*Pod]struct{}{}
+		set = map[K]struct{}{}
 	}
 
 	if isMember {
-		set[p] = struct{}{}
+		set[key] = struct{}{}
 	} else {
-		delete(set, p)
+		delete(set, key)
 	}
 	return set
+}
+
+// fileUnder adds a pod to the set of a key, or removes it. It leaves no empty set.
+func fileUnder[K comparable](sets map[K]map[*Pod]struct{}, key K, p *Pod, isMember bool) {
+	sets[key] = WithMember(sets[key], p, isMember)
+	if len(sets[key]) == 0 {
+		delete(sets, key)
+	}
 }
 
 // PreemptorsWithVolumes returns the pods with a reservation that have volumes, in no particular order.
@@ -150,7 +156,7 @@ func (e *Engine) fitsLast(tmpl Template, n *Node) bool {
 		if r.kind == hardSpread && r.started != nil {
 			r = r.started
 		}
-		if _, ok := r.checkDomain(c, n.domains[r.topology]); !ok || !r.allowsWithNominated(c, n) {
+		if !r.allowsNode(c, n) {
 			return false
 		}
 	}
@@ -285,5 +291,5 @@ func (e *Engine) isConstraintLost(holders map[*Pod]struct{}, constraint int, vic
 }
 
 func comparePodNames(a, b *Pod) int {
-	return cmp.Or(cmp.Compare(a.Name, b.Name), cmp.Compare(a.Labels.Namespace, b.Labels.Namespace))
+	return cmp.Or(strings.Compare(a.Name, b.Name), strings.Compare(a.Labels.Namespace, b.Labels.Namespace))
 }

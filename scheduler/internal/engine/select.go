@@ -84,14 +84,14 @@ func (e *Engine) selectFromClass(tmpl Template) (*Node, int32) {
 	n, device := e.bestNodeOfClass(c)
 	var crowded []*Node
 	for n != nil && len(n.nominated) > 0 && e.violatedConstraint(&c.topologyState, n) != nil {
-		e.Cordon(n)
+		e.SetCordoned(n, true)
 		crowded = append(crowded, n)
 		c = e.classFor(tmpl)
 		n, device = e.bestNodeOfClass(c)
 	}
 
 	for _, o := range crowded {
-		e.Uncordon(o)
+		e.SetCordoned(o, false)
 	}
 
 	return n, device
@@ -134,10 +134,7 @@ func (e *Engine) NodePenalty(tmpl Template, n *Node) (cost int64, ok bool) {
 	}
 
 	cost, ok = e.topologyStateFor(tmpl).penaltyOn(n)
-	if !ok {
-		return 0, false
-	}
-	return cost + int64(n.Static.StaticPenalty(tmpl.Spec)), true
+	return cost + int64(n.Static.StaticPenalty(tmpl.Spec)), ok
 }
 
 // LeastPenalty returns a lower bound for the NodePenalty of all feasible nodes.

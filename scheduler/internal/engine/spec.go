@@ -39,6 +39,7 @@ type Spec struct {
 	onlyRequests  bool // it is no pod's, has no labels, and passes all other filters
 	constraints   []podConstraint
 	ownerCounters []*podCounter // one for each of its required anti-affinity terms
+	members       *podCounter   // counts the running pods of its gang; nil without one
 	replaced      []string      // sorted; see SetReplaced
 	fallback      *Spec         // nil without replaced
 }
@@ -112,7 +113,7 @@ type LabelSet struct {
 	classSpec  *Spec
 	classEpoch uint64
 
-	antiAffinity      []*podCounter // cached by matchingAntiAffinity
+	antiAffinity      []podConstraint // cached by matchingAntiAffinity
 	antiAffinityEpoch uint64
 }
 
@@ -152,6 +153,9 @@ func (e *Engine) LookupSpec(text string) *Spec { return e.specs[text] }
 func (e *Engine) AddSpec(sp *Spec) {
 	e.specs[sp.Key] = sp
 	e.retainStaticCache(sp)
+	if sp.Gang != "" {
+		sp.members = e.internCounter(podCounter{gang: sp.Gang})
+	}
 }
 
 // InternLabels returns the shared LabelSet for a namespace and labels.
@@ -217,10 +221,7 @@ func (e *Engine) ReleaseTemplate(tmpl Template) {
 		return
 	}
 
-	tmpl.Spec.released = true
-	delete(e.specs, tmpl.Spec.Key)
-	e.releaseStaticCache(tmpl.Spec)
-
+	e.dropSpec(tmpl.Spec)
 	for _, c := range tmpl.Spec.usedCounters() {
 		c.refs--
 		if c.refs == 0 {
@@ -231,7 +232,18 @@ func (e *Engine) ReleaseTemplate(tmpl Template) {
 
 	if e.unusedCounters > len(e.counters)/2+64 {
 		e.dropUnusedCounters()
+		for _, sp := range e.specs {
+			if sp.refs == 0 { // it was interned for a question, and its next pod would get the dropped counters
+				e.dropSpec(sp)
+			}
+		}
 	}
+}
+
+func (e *Engine) dropSpec(sp *Spec) {
+	sp.released = true
+	delete(e.specs, sp.Key)
+	e.releaseStaticCache(sp)
 }
 
 // trackAntiAffinityTerm records that a counter came into use (delta 1) or went out of use (delta -1).

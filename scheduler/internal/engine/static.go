@@ -39,7 +39,7 @@ func (e *Engine) staticResult(sp *Spec, i int) StaticResult {
 			e.filledStaticCaches[g] = struct{}{}
 		}
 
-		g.results = append(g.results, make([]StaticResult, len(e.slots)-len(g.results))...)
+		g.results = growTo(g.results, len(e.slots))
 	}
 
 	if g.results[i] == 0 {
@@ -71,14 +71,13 @@ func (e *Engine) retainStaticCache(sp *Spec) {
 
 // releaseStaticCache reverses retainStaticCache.
 func (e *Engine) releaseStaticCache(sp *Spec) {
-	if g := sp.staticCache; g != nil {
-		g.specs--
-		if g.specs == 0 {
-			delete(e.filledStaticCaches, g)
-			g.results = nil
-			delete(e.staticCaches, sp.StaticKey)
-		}
-		sp.staticCache = nil
+	g := sp.staticCache
+	sp.staticCache = nil
+	g.specs--
+	if g.specs == 0 {
+		delete(e.filledStaticCaches, g)
+		g.results = nil
+		delete(e.staticCaches, sp.StaticKey)
 	}
 }
 

@@ -95,10 +95,8 @@ func (e *Engine) refusalTallyFor(sp *Spec) *refusalTally {
 		}
 	}
 
-	for ; tally.cursor < now; tally.cursor++ {
-		if i := int(e.changeLog[tally.cursor-e.logStart] >> 1); e.lastChange[i] == tally.cursor {
-			tally.updateSlot(e, &local, i)
-		}
+	for i := range e.changedSlots(&tally.cursor) {
+		tally.updateSlot(e, &local, i)
 	}
 	return tally
 }

@@ -42,8 +42,11 @@ func (e *Engine) matchesSelf(b *podConstraint, ls *LabelSet) bool {
 	return e.matchesAllTerms(b.counter, ls)
 }
 
-// matchingAntiAffinity returns the counters of the existing anti-affinity terms that match these labels.
-func (e *Engine) matchingAntiAffinity(ls *LabelSet) []*podCounter {
+// matchingAntiAffinity returns the constraints that the existing anti-affinity terms put on pods with these labels.
+func (e *Engine) matchingAntiAffinity(ls *LabelSet) []podConstraint {
+	if e.antiAffinityTerms == 0 {
+		return nil
+	}
 	if ls.antiAffinityEpoch == e.antiAffinityEpoch {
 		return ls.antiAffinity
 	}
@@ -56,37 +59,27 @@ func (e *Engine) matchingAntiAffinity(ls *LabelSet) []*podCounter {
 		}
 		for _, c := range u.counters {
 			if c.countsOwners && c.refs > 0 && e.matchesAllTerms(c, ls) {
-				ls.antiAffinity = append(ls.antiAffinity, c)
+				ls.antiAffinity = append(ls.antiAffinity, podConstraint{
+					kind: requiredAntiAffinity, counter: c,
+					topology: c.topology, topologyKey: c.matchers[0].TopologyKey,
+				})
 			}
 		}
 	}
 
-	slices.SortFunc(ls.antiAffinity, func(a, b *podCounter) int { return int(a.id - b.id) })
+	slices.SortFunc(ls.antiAffinity, func(a, b podConstraint) int { return int(a.counter.id - b.counter.id) })
 	return ls.antiAffinity
 }
 
 // buildDomainCounts computes c.counts from scratch.
 func (e *Engine) buildDomainCounts(c *topologyState) {
 	c.counts = nil
-	for _, b := range c.Spec.constraints {
-		c.counts = append(c.counts, domainCounts{podConstraint: b, selfMatch: e.matchesSelf(&b, c.Labels)})
-	}
-
-	if e.antiAffinityTerms > 0 && !c.Spec.onlyRequests {
-		for _, o := range e.matchingAntiAffinity(c.Labels) {
+	if !c.Spec.onlyRequests {
+		for _, b := range slices.Concat(c.Spec.constraints, e.matchingAntiAffinity(c.Labels)) {
 			c.counts = append(c.counts, domainCounts{
-				podConstraint: podConstraint{
-					kind:        existingAntiAffinity,
-					counter:     o,
-					topology:    o.topology,
-					topologyKey: o.topologyKey,
-				},
+				podConstraint: b, selfMatch: e.matchesSelf(&b, c.Labels), eligibleNodes: e.eligibleNodesFor(c.Spec, b),
 			})
 		}
-	}
-
-	for j := range c.counts {
-		c.counts[j].eligibleNodes = e.eligibleNodesFor(c.Spec, c.counts[j].podConstraint)
 	}
 
 	e.recountAllNodes(c)
@@ -234,7 +227,9 @@ func (r *domainCounts) checkDomain(c *topologyState, d int32) (cost int64, ok bo
 		return 0, d >= 0 && n+int32(BoolToInt(r.selfMatch))-r.globalMin <= r.spread.MaxSkew
 	case requiredAffinity:
 		return 0, d >= 0 && (n > 0 || c.firstOfGroup)
-	case requiredAntiAffinity, existingAntiAffinity:
+	case nearGang:
+		return 0, n > 0
+	case requiredAntiAffinity:
 		return 0, n == 0
 	default:
 		if r.kind == softSpread && d < 0 {
@@ -278,9 +273,7 @@ func (c *topologyState) leastPenalty() (sum int64) {
 // their own node: kube-scheduler runs its filters both with and without them.
 func (e *Engine) violatedConstraint(c *topologyState, n *Node) *domainCounts {
 	for i := range c.counts {
-		r := &c.counts[i]
-		_, ok := r.checkDomain(c, n.domains[r.topology])
-		if !ok || len(n.nominated) > 0 && !r.allowsWithNominated(c, n) {
+		if r := &c.counts[i]; !r.allowsNode(c, n) {
 			return r
 		}
 	}
@@ -300,9 +293,13 @@ func (c *topologyState) penaltyOn(n *Node) (cost int64, ok bool) {
 	return cost, true
 }
 
-// allowsWithNominated reports whether the constraint still holds when the node's nominated pods are counted.
-func (r *domainCounts) allowsWithNominated(c *topologyState, n *Node) bool {
+// allowsNode reports whether the constraint holds on a node, also when the caller's nominations there are counted.
+func (r *domainCounts) allowsNode(c *topologyState, n *Node) bool {
 	d, delta := n.domains[r.topology], int32(0)
+	if _, ok := r.checkDomain(c, d); !ok {
+		return false
+	}
+
 	for _, o := range n.nominated {
 		delta += int32(BoolToInt(!o.HasPreempted && r.countsPod(o)))
 	}
@@ -323,14 +320,14 @@ func (r *domainCounts) allowsWithNominated(c *topologyState, n *Node) bool {
 	return ok
 }
 
-func (r *domainCounts) countsPod(p *Pod) bool {
-	return slices.Contains(p.Labels.counters, r.counter) || slices.Contains(p.Spec.ownerCounters, r.counter)
+func (b *podConstraint) countsPod(p *Pod) bool {
+	return slices.Contains(p.Labels.counters, b.counter) || slices.Contains(p.Spec.ownerCounters, b.counter)
 }
 
 func (r *domainCounts) toRefusal(n *Node) Refusal {
 	detail := r.topologyKey
 	if n.domains[r.topology] < 0 {
-		detail = lacksLabel + detail
+		detail = LacksLabel + detail
 	}
 
 	switch r.kind {
@@ -433,7 +430,7 @@ func (e *Engine) topologyStateKey(tmpl Template) KeyBuilder {
 	}
 
 	for _, c := range e.matchingAntiAffinity(ls) {
-		b.AddInts(int64(c.id))
+		b.AddInts(int64(c.counter.id))
 	}
 
 	if tmpl.Spec.CountsOnOthers && tmpl.Spec.Gang != "" { // see recountReservations

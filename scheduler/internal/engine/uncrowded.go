@@ -30,25 +30,6 @@ func (e *Engine) searchUncrowded(tmpl Template) (found int32, visited int) {
 	return found, visited
 }
 
-// walkIndex visits the slots that have room, the fullest first.
-func (e *Engine) walkIndex(sp *Spec, visit func(int32) (more bool)) {
-	for _, b := range e.updatedIndex().blocks {
-		if !b.mayFit(sp) {
-			continue
-		}
-
-		for _, i := range b.slots {
-			if e.fitsResourcesAndVolumes(sp, int(i)) && !visit(i) {
-				return
-			}
-		}
-
-		if b.maxIsStale {
-			e.recomputeBlockMax(b)
-		}
-	}
-}
-
 // walkTreeOfRequests visits the slots that have room, the best first, by a class that all pods with these requests
 // share.
 func (e *Engine) walkTreeOfRequests(sp *Spec, visit func(int32) (more bool)) {
@@ -63,14 +44,5 @@ func (e *Engine) walkTreeOfRequests(sp *Spec, visit func(int32) (more bool)) {
 	c := e.classFor(Template{
 		Spec: &Spec{FitKey: string(key), Requests: sp.Requests, Objective: sp.Objective, onlyRequests: true},
 	})
-	x := &c.cells[0]
-	var passed []int32
-	for i := x.tree[1]; i >= 0 && visit(i); i = x.tree[1] {
-		passed = append(passed, i)
-		e.setLeaf(c, int(i), false)
-	}
-
-	for _, i := range passed {
-		e.setLeaf(c, int(i), true)
-	}
+	c.cells[0].ascending(visit)
 }

@@ -145,7 +145,7 @@ func (e *Engine) InvalidateGang(key string) {
 		}
 		e.logNodeChange(n, false)
 		if len(g.demand) > 0 { // a budget may now allow what it has forbidden
-			e.Events.ImprovedNodes[n.Name] = struct{}{}
+			e.Events.NoteImproved(n.Name)
 		}
 	}
 }

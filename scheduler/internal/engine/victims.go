@@ -168,7 +168,7 @@ func (e *Engine) lowerPriorityPods(priority int32, n *Node) []*Pod {
 		if a.Started != b.Started {
 			return cmp.Compare(a.startTimeOrMax(), b.startTimeOrMax())
 		}
-		return cmp.Or(cmp.Compare(a.Name, b.Name), cmp.Compare(a.Labels.Namespace, b.Labels.Namespace))
+		return comparePodNames(a, b)
 	})
 
 	return e.scratch
@@ -357,6 +357,9 @@ func (e *Engine) AccountVictim(p *Pod, n *Node, delta int32) {
 		if c.skipTerminating && !p.Terminating {
 			n.addPodCount(c, -delta)
 		}
+	}
+	if c := p.Spec.members; c != nil && !p.Terminating {
+		n.addPodCount(c, -delta)
 	}
 	n.plannedVictims += delta
 	e.markNodeChanged(n, true)

@@ -16,26 +16,23 @@ func (n *Node) accountVolume(a Attachment, delta int32) {
 	}
 
 	s := n.volumes[a.ID]
-	was := s
+	count := func(by int64) {
+		if s.users > 0 && s.limitResource > 0 {
+			n.requested = growTo(n.requested, int(s.limitResource)+1)
+			n.requested[s.limitResource] += by
+		}
+	}
 
+	count(-1)
 	s.users += delta
 	if delta > 0 {
 		s.limitResource = int32(a.LimitResource)
 	}
+	count(1)
 
 	n.volumes[a.ID] = s
 	if s.users == 0 {
 		delete(n.volumes, a.ID)
-	}
-
-	for _, s := range []struct {
-		attachedVolume
-		by int64
-	}{{was, -1}, {s, 1}} {
-		if s.users > 0 && s.limitResource > 0 {
-			n.requested = growAmounts(n.requested, int(s.limitResource))
-			n.requested[s.limitResource] += s.by
-		}
 	}
 }
 

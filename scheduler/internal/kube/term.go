@@ -74,9 +74,6 @@ func (t *NodeMatcher) Matches(name string, labels clusterparts.Labels) bool {
 	})
 }
 
-// PinsNodeName reports whether the term requires a specific node name.
-func (t *NodeMatcher) PinsNodeName() bool { return slices.ContainsFunc(t.names, isOperatorIn) }
-
 // PinnedNodeName returns a node name that the term requires, or "".
 func (t *NodeMatcher) PinnedNodeName() string {
 	if i := slices.IndexFunc(t.names, isOperatorIn); i >= 0 {

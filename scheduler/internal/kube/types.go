@@ -34,7 +34,7 @@ type Taint struct {
 	Value  string `json:"value,omitempty"`
 	Effect string `json:"effect"`
 
-	TimeAdded *time.Time `json:"timeAdded,omitempty"`
+	TimeAdded time.Time `json:"timeAdded,omitzero"`
 }
 
 type NodeStatus struct {
@@ -103,8 +103,8 @@ type Resources struct {
 
 type PodStatus struct {
 	shared.PodStatus
-	StartTime         *time.Time `json:"startTime,omitempty"`
-	NominatedNodeName string     `json:"nominatedNodeName,omitempty"`
+	StartTime         time.Time `json:"startTime,omitzero"`
+	NominatedNodeName string    `json:"nominatedNodeName,omitempty"`
 }
 
 type Affinity struct {
@@ -128,8 +128,8 @@ type PreferredNodes struct {
 }
 
 type NodeTerm struct {
-	MatchExpressions []clusterparts.Requirement `json:"matchExpressions,omitempty"`
-	MatchFields      []clusterparts.Requirement `json:"matchFields,omitempty"`
+	Labels []clusterparts.Requirement `json:"matchExpressions,omitempty"`
+	Names  []clusterparts.Requirement `json:"matchFields,omitempty"`
 }
 
 type PodAffinity struct {
