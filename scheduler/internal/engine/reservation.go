@@ -291,5 +291,8 @@ func (e *Engine) isConstraintLost(holders map[*Pod]struct{}, constraint int, vic
 }
 
 func comparePodNames(a, b *Pod) int {
-	return cmp.Or(strings.Compare(a.Name, b.Name), strings.Compare(a.Labels.Namespace, b.Labels.Namespace))
+	if order := strings.Compare(a.Name, b.Name); order != 0 {
+		return order
+	}
+	return strings.Compare(a.Labels.Namespace, b.Labels.Namespace)
 }

@@ -104,13 +104,9 @@ func (s *surplus) account(p *Pod, delta int64) {
 	isOnlyShare := false // the first share that stays on a freed device takes all of it back
 	if i := indexOfDevice(s.freed, p); i >= 0 {
 		device := &s.freed[i]
-		isOnlyShare = device.pods == 0
-		if delta > 0 {
-			device.pods++
-		} else {
-			device.pods--
-			isOnlyShare = device.pods == 0
-		}
+		hadNone := device.pods == 0
+		device.pods += int32(delta)
+		isOnlyShare = hadNone || device.pods == 0
 	}
 
 	for i, d := range s.spec.Requests {
