@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math"
 	"strings"
+	"time"
 
 	"golang.org/x/sync/errgroup"
 
@@ -52,6 +53,9 @@ type PodTable[T any] struct {
 // store, also through clusterparts.Map or Merge, each write depends on the node's row too. The same holds for Gangs,
 // and for the quotas that Quotas has delivered. Another writer that binds pods or revives finished ones is seen only up
 // to the revision that the write has read, so it should leave placing to the loop.
+//
+// A budget may lag ConfirmWithin behind an eviction, also one of an earlier holder. So no eviction spends a budget in
+// the first ConfirmWithin. After that it depends on the rows of its budgets, as on the node's.
 //
 // The members of a gang are bound in one transaction, unless they exceed the store's limit. If a gang is below its
 // minimum and its pending members do not fit, the others are evicted, also without cfg.Preempt.
@@ -123,6 +127,9 @@ func checkSchedule[T any](held *raftstore.Held, pods PodTable[T], cfg *loop.Conf
 	return errs.Err()
 }
 
+// defaultConfirmWithin is the default of loop.Config.ConfirmWithin.
+const defaultConfirmWithin = 10 * time.Second
+
 // tableScheduler is the state of one call of Schedule.
 type tableScheduler[T any] struct {
 	pods    PodTable[T]
@@ -132,7 +139,11 @@ type tableScheduler[T any] struct {
 	nodes   *premiseRows[scheduler.Node]
 	gangs   *premiseRows[scheduler.Gang]
 	quotas  *premiseRows[scheduler.Quota]
+	budgets *premiseRows[scheduler.Budget]
 	stalled *stalledNodes // nil for a client of the store
+
+	state            *scheduler.State
+	budgetsCurrentAt time.Time // from then on, the budgets show the evictions of earlier holders
 }
 
 func runLoop[T any](ctx context.Context, held *raftstore.Held, pods PodTable[T], cfg loop.Config) error {
@@ -153,15 +164,21 @@ func runLoop[T any](ctx context.Context, held *raftstore.Held, pods PodTable[T],
 		return fmt.Errorf("glue: reading the order of the pods of %s: %w", prefix, err)
 	}
 
+	if cfg.State == nil {
+		cfg.State, _ = scheduler.New(cfg.Scheduler) // loop.Run reports the error
+	}
+
 	s := &tableScheduler[T]{
 		pods: pods, held: held, cache: cache, rows: newRowIndex(prefix),
-		nodes:  newPremiseRows(store, "node", scheduler.Node.Key),
-		gangs:  newPremiseRows(store, "gang", scheduler.Gang.Key),
-		quotas: newPremiseRows(store, "the quotas of", func(q scheduler.Quota) string { return q.Namespace }),
+		nodes:   newPremiseRows(store, "node", scheduler.Node.Key),
+		gangs:   newPremiseRows(store, "gang", scheduler.Gang.Key),
+		quotas:  newPremiseRows(store, "the quotas of", func(q scheduler.Quota) string { return q.Namespace }),
+		budgets: newPremiseRows(store, "budget", scheduler.Budget.Key),
+		state:   cfg.State, budgetsCurrentAt: time.Now().Add(cmp.Or(cfg.ConfirmWithin, defaultConfirmWithin)),
 	}
 
 	cfg.Pods = s.rows.observe(watch.SortSnapshot(clusterparts.Map(cache.Watch, pods.Pod), arrival))
-	cfg.Nodes = s.nodes.observe(cfg.Nodes)
+	cfg.Nodes, cfg.Budgets = s.nodes.observe(cfg.Nodes), s.budgets.observe(cfg.Budgets)
 	cfg.Gangs, cfg.Quotas = s.gangs.observe(cfg.Gangs), s.quotas.observe(cfg.Quotas)
 	if replica, isReplica := store.(*raftstore.Store); isReplica {
 		s.stalled = newStalledNodes(replica)

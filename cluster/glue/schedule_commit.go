@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/raftstore"
@@ -95,9 +96,22 @@ func (s *tableScheduler[T]) guardGangAndQuotas(ctx context.Context, tx *raftstor
 }
 
 func (s *tableScheduler[T]) evict(ctx context.Context, e loop.Eviction) error {
+	var budgets []string
+	if e.Reason != loop.NodeLost && e.Reason != loop.Tainted {
+		budgets = s.state.BudgetsOf(e.Pod)
+	}
+	if len(budgets) > 0 && time.Now().Before(s.budgetsCurrentAt) {
+		return fmt.Errorf("%w: an earlier leader may have spent the budget %s", loop.ErrOutdated, budgets[0])
+	}
+
 	return s.commit(ctx, func(tx *raftstore.Tx) error {
 		if err := s.nodes.guard(ctx, tx, e.Node); err != nil {
 			return err
+		}
+		for _, key := range budgets {
+			if err := s.budgets.guard(ctx, tx, key); err != nil {
+				return err
+			}
 		}
 
 		if key := s.rows.find(e.For); key != "" {

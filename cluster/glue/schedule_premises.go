@@ -21,8 +21,8 @@ const watchTimeout = 2 * time.Second
 
 type nodeEvent = clusterparts.Event[scheduler.Node]
 
-// premiseRows knows the rows behind the loop's nodes, gangs or quotas, if those come from a table in the store of the
-// pods.
+// premiseRows knows the rows behind the loop's nodes, gangs, quotas or budgets, if those come from a table in the store
+// of the pods.
 type premiseRows[T any] struct {
 	store     table.Store
 	kind      string          // for errors

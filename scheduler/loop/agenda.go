@@ -1,73 +1,53 @@
 package loop
 
 import (
+	"cmp"
 	"container/heap"
+	"slices"
 	"time"
 )
 
-// agenda says when to visit which node, budget or call, so that a cycle costs nothing for those that only wait.
+// agenda holds what is to be done later, so that a cycle costs nothing for what only waits. It implements
+// [heap.Interface], and the loop's mu guards it.
 type agenda struct {
-	visits  visitHeap
-	nextFor map[string]time.Time // other visits in the heap are outdated
-	seq     uint64
+	tasks []task
+	seq   uint64
 }
 
-type visit struct {
-	key string
+type task struct {
 	at  time.Time
-	seq uint64 // keeps visits of the same time in order
+	seq uint64 // keeps tasks of the same time in order
+	run func()
 }
 
-// schedule plans a visit, unless an earlier one is planned. Each visit must schedule the next one that it needs.
-func (a *agenda) schedule(key string, at time.Time) {
-	if planned, isPlanned := a.nextFor[key]; isPlanned && !at.Before(planned) {
-		return
-	}
-
+func (a *agenda) add(at time.Time, run func()) {
 	a.seq++
-	a.nextFor[key] = at
-	heap.Push(&a.visits, visit{key, at, a.seq})
+	heap.Push(a, task{at, a.seq, run})
 }
 
-// next returns the earliest visit, or the zero visit.
-func (a *agenda) next() visit {
-	for len(a.visits) > 0 {
-		if v := a.visits[0]; a.nextFor[v.key].Equal(v.at) {
-			return v
-		}
-		heap.Pop(&a.visits)
-	}
-	return visit{}
+func (a *agenda) Len() int      { return len(a.tasks) }
+func (a *agenda) Swap(i, j int) { a.tasks[i], a.tasks[j] = a.tasks[j], a.tasks[i] }
+
+func (a *agenda) Less(i, j int) bool {
+	return cmp.Or(a.tasks[i].at.Compare(a.tasks[j].at), cmp.Compare(a.tasks[i].seq, a.tasks[j].seq)) < 0
 }
 
-// takeDue removes a visit that is due, and returns its key.
-func (a *agenda) takeDue(now time.Time) (key string, ok bool) {
-	v := a.next()
-	if v.at.IsZero() || v.at.After(now) {
-		return "", false
-	}
-
-	heap.Pop(&a.visits)
-	delete(a.nextFor, v.key)
-	return v.key, true
+func (a *agenda) Push(x any) {
+	a.tasks = append(a.tasks, x.(task)) //nolint:errcheck // nothing else is pushed
 }
 
-// visitHeap implements [heap.Interface].
-type visitHeap []visit
-
-func (h visitHeap) Len() int      { return len(h) }
-func (h visitHeap) Swap(i, j int) { h[i], h[j] = h[j], h[i] }
-
-func (h visitHeap) Less(i, j int) bool {
-	return h[i].at.Before(h[j].at) || h[i].at.Equal(h[j].at) && h[i].seq < h[j].seq
-}
-
-func (h *visitHeap) Push(x any) {
-	*h = append(*h, x.(visit)) //nolint:errcheck // nothing else is pushed
-}
-
-func (h *visitHeap) Pop() any {
-	last := (*h)[len(*h)-1]
-	*h = (*h)[:len(*h)-1]
+func (a *agenda) Pop() any {
+	last := a.tasks[len(a.tasks)-1]
+	a.tasks = slices.Delete(a.tasks, len(a.tasks)-1, len(a.tasks))
 	return last
 }
+
+// runDueTasks stops once Batch calls are under way, since a task may start more. The caller holds mu.
+func (l *loop) runDueTasks(a *agenda, now time.Time) {
+	for l.calls < l.cfg.Batch && len(a.tasks) > 0 && !a.tasks[0].at.After(now) {
+		heap.Pop(a).(task).run() //nolint:errcheck // nothing else is pushed
+	}
+}
+
+// followUp has f run under mu after a delay. The caller holds mu.
+func (l *loop) followUp(delay time.Duration, f func()) { l.followUps.add(time.Now().Add(delay), f) }

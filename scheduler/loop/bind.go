@@ -2,11 +2,9 @@ package loop
 
 import (
 	"cmp"
-	"context"
 	"errors"
 	"fmt"
 	"slices"
-	"strconv"
 	"sync"
 	"time"
 
@@ -28,53 +26,45 @@ type assumption struct {
 
 	offeredAt  time.Time // the end of the last call of Provide that may have had an effect, or zero
 	isProvided bool      // such a call has succeeded
-	isInDoubt  bool      // a call may have bound the pod, so its room is not free
-	isStored   bool      // a call has bound it
-	isFailing  bool      // the calls have failed for ConfirmWithin, and none is under way
-	evictedAt  time.Time // when Evict has succeeded for the pod, or zero
+
+	calls     int    // counts the calls that may bind the pod, or may have
+	isCalling bool   // one of them is under way
+	isStored  bool   // one of them has bound it
+	isFailing bool   // they have failed for ConfirmWithin, and none is under way
+	isClosing bool   // no call follows
+	withheld  func() // applies the watch's last event, which may be older than a call; or nil
 }
+
+// isInDoubt reports whether a call that has returned may have bound the pod, so that its room is not free.
+func (a *assumption) isInDoubt() bool { return a.calls > 1 || a.calls == 1 && !a.isCalling }
 
 // bindCall is a call of Bind or CommitBindings, which is repeated until the watch shows its outcome.
 type bindCall struct {
-	binds         []Binding
-	tries         int
-	err           error // of the last try
-	awaitsStorage bool  // it has failed, but a release would free volumes that may be provided
-	endedAt       time.Time
-	firstEndedAt  time.Time
+	binds        []Binding
+	tries        int
+	err          error // of the last try
+	firstEndedAt time.Time
 }
 
-// planBatch plans a batch from the queue and commits it to the State. more means that further pods may be ready. The
-// caller holds mu.
-func (l *loop) planBatch(now time.Time) (calls []*bindCall, more bool, err error) {
+// planBatch plans a batch from the queue, commits it to the State, and starts its calls. The caller holds mu.
+func (l *loop) planBatch(now time.Time) {
 	batch := l.takeBatch(now)
 	if len(batch) == 0 {
-		return nil, false, nil
+		return
 	}
 
 	plan := l.state.Plan(batch, l.planOptions(now))
-	dropped, err := l.state.Commit(plan)
-	if err != nil { // not expected: the plan comes from this State
-		dropped = nil
-		for _, b := range plan.Bind {
-			dropped = append(dropped, scheduler.Dropped{Placement: b, Err: err})
-		}
-	}
-	defer func() { l.queue.Event(l.state.Changed()) }() // the new bindings may satisfy the affinity of waiting pods
-
+	dropped, _ := l.state.Commit(plan) // only the plan of another State is an error
 	for _, c := range plan.Volumes {
-		l.unprovided[c.Claim] = c
-		l.unseenStorage[storageKey{claim: c.Claim}] = true
-		l.unseenStorage[storageKey{volume: c.Volume}] = c.Volume != ""
+		l.choices[c.Claim] = &claimChoice{VolumeChoice: c}
 	}
 
 	l.recordVictims(&plan)
-
-	calls = l.groupIntoCalls(l.assumePlacements(&plan, dropped, now))
-	l.calls += len(calls)
-
-	l.requeueUnplaced(batch, &plan, now)
-	return calls, true, err
+	for _, call := range l.assumePlacements(&plan, dropped, now) {
+		l.tryCall(call, call.binds)
+	}
+	l.requeueUnplaced(&plan, now)
+	chans.Signal(l.wake) // further pods may be ready
 }
 
 func (l *loop) planOptions(now time.Time) scheduler.PlanOptions {
@@ -86,14 +76,9 @@ func (l *loop) planOptions(now time.Time) scheduler.PlanOptions {
 // releaseReservations ends the nominations that cannot be used, without waiting for their pods' backoff. No victim is
 // evicted for those. The caller holds mu.
 func (l *loop) releaseReservations(now time.Time) {
-	plan := l.state.Plan([]scheduler.PodRef{}, l.planOptions(now))
-	if len(plan.Release) == 0 {
-		return
+	if plan := l.state.Plan([]scheduler.PodRef{}, l.planOptions(now)); len(plan.Release) > 0 {
+		_, _ = l.state.Commit(plan) // the plan comes from this State, and binds nothing
 	}
-
-	_, _ = l.state.Commit(plan) // the plan comes from this State, and binds nothing
-	l.queue.Event(l.state.Changed())
-	l.wakeScheduler()
 }
 
 // takeBatch takes as many ready pods from the queue as may be bound now, beside the calls that are under way.
@@ -130,7 +115,7 @@ func (l *loop) takeBatch(now time.Time) (batch []scheduler.PodRef) {
 // resumeMembers ends the backoff of the members that have waited for their gang's call, or lower priorities would pass.
 func (l *loop) resumeMembers(gang string) {
 	for ref := range l.heldMembers[gang] {
-		if pod, found := l.seen[ref]; found && waitsForNode(&pod) && l.assumed[ref] == nil {
+		if pod, found := l.seen[ref]; found && pod.Pending() && l.assumed[ref] == nil {
 			l.queue.Add(ref, pod.Priority, true)
 		}
 	}
@@ -149,9 +134,10 @@ func (l *loop) listUnsettledGangs() map[string]bool {
 	return gangs
 }
 
-// assumePlacements returns a binding for each placement that was committed, and counts its pod as bound until the watch
-// confirms that. The pods of dropped placements are retried.
-func (l *loop) assumePlacements(plan *scheduler.Plan, dropped []scheduler.Dropped, now time.Time) (binds []Binding) {
+// assumePlacements counts the pod of each placement that was committed as bound, until the watch confirms that. Each
+// gets a call of its own, except that CommitBindings gets a gang at once. The pods of dropped placements are retried.
+func (l *loop) assumePlacements(plan *scheduler.Plan, dropped []scheduler.Dropped, now time.Time) (calls []*bindCall) {
+	callOfGang := map[string]*bindCall{}
 	out := map[scheduler.PodRef]bool{}
 	for _, d := range dropped {
 		out[d.Pod] = true
@@ -165,29 +151,20 @@ func (l *loop) assumePlacements(plan *scheduler.Plan, dropped []scheduler.Droppe
 
 		a := &assumption{node: b.Node, planned: l.seen[b.Pod], fitsAt: l.disturbances}
 		for _, name := range a.planned.Claims {
-			if c, owed := l.unprovided[b.Pod.Namespace+"/"+name]; owed {
-				a.volumes = append(a.volumes, c)
+			if c := l.choices[b.Pod.Namespace+"/"+name]; c != nil && !c.isProvided {
+				a.volumes = append(a.volumes, c.VolumeChoice)
 			}
 		}
 
 		l.assumed[b.Pod] = a
 		delete(l.unreported, b.Pod)
-		binds = append(binds, Binding{Placement: b, loop: l, assumption: a})
-	}
 
-	return binds
-}
-
-// groupIntoCalls gives each binding a call of its own, except that CommitBindings gets a gang at once.
-func (l *loop) groupIntoCalls(binds []Binding) (calls []*bindCall) {
-	callOfGang := map[string]*bindCall{}
-	for _, b := range binds {
-		gang := gangOf(b.assumption.planned)
+		gang := gangOf(a.planned)
 		if callOfGang[gang] == nil || gang == "" || l.cfg.CommitBindings == nil {
 			callOfGang[gang] = &bindCall{}
 			calls = append(calls, callOfGang[gang])
 		}
-		callOfGang[gang].binds = append(callOfGang[gang].binds, b)
+		callOfGang[gang].binds = append(callOfGang[gang].binds, Binding{Placement: b, loop: l, assumption: a})
 	}
 	return calls
 }
@@ -200,177 +177,124 @@ func gangOf(p scheduler.Pod) string {
 	return p.Namespace + "/" + p.Gang
 }
 
-// requeueUnplaced reports to the queue the outcome of each pod of the batch that the plan has not placed.
-func (l *loop) requeueUnplaced(batch []scheduler.PodRef, plan *scheduler.Plan, now time.Time) {
-	handled := map[scheduler.PodRef]bool{}
-	for _, b := range plan.Bind {
-		handled[b.Pod] = true
-	}
-
+// requeueUnplaced reports to the queue the pods that a plan has not placed. The others stay in flight, so that a failed
+// call can retry them.
+func (l *loop) requeueUnplaced(plan *scheduler.Plan, now time.Time) {
 	for ref, why := range plan.Unplaced {
-		handled[ref] = true
 		l.queue.Failed(ref, why, now)
 		if l.cfg.Pending != nil {
 			l.unreported[ref] = why
-			chans.Signal(l.diagnosesReady)
 		}
 	}
-
-	for _, ref := range batch {
-		// A pod that was placed with its gang stays in flight, so that a failed call can retry it.
-		if !handled[ref] && l.assumed[ref] == nil { // no longer pending
-			l.queue.Delete(ref)
-		}
+	if len(l.unreported) > 0 && !l.isReporting {
+		l.isReporting = true
+		l.wg.Go(l.reportPending)
 	}
 }
 
-// bindPods makes one try of a call, and records the outcome.
-func (l *loop) bindPods(ctx context.Context, call *bindCall, binds []Binding) {
-	pod, node := binds[0].Pod.String(), binds[0].Node
+// tryCall starts one try of a call, for some of its pods. The caller holds mu.
+func (l *loop) tryCall(call *bindCall, binds []Binding) {
 	if call.tries == 1 && call.err == nil {
-		l.cfg.Logger.Warn("binding not confirmed", "pod", pod, "node", node)
+		l.cfg.Logger.Warn("binding not confirmed", "pod", binds[0].Pod.String(), "node", binds[0].Node)
 	}
-
-	err := l.storeBindings(ctx, binds)
-	if ctx.Err() != nil {
-		return
-	}
-	if errors.Is(err, ErrOutdated) && call.tries == 0 {
-		if rest := l.releasePreemptedMembers(binds); len(rest) < len(binds) {
-			l.bindPods(ctx, call, rest)
-			return
+	for _, b := range binds {
+		b.isFailing = false
+		if pod := l.seen[b.Pod]; b.isInDoubt() && l.cfg.AwaitPods == nil && pod.Pending() {
+			b.planned, b.hasChanged = pod, false // it has its room as it is now
 		}
 	}
-	if err != nil && (!errors.Is(err, ErrOutdated) || call.tries == 2) { // by then the room has been idle for a while
-		l.cfg.Logger.Warn("pod not bound", "pod", pod, "node", node, "error", err)
+	l.startCall(func() error { return l.storeBindings(binds) }, func(err error) { l.finishTry(call, binds, err) })
+}
+
+// finishTry records the outcome of a try. The caller holds mu.
+func (l *loop) finishTry(call *bindCall, binds []Binding, err error) {
+	for _, b := range binds {
+		if b.isCalling && errors.Is(err, clusterparts.ErrNotWritten) {
+			b.calls--
+		}
+		b.isCalling = false
 	}
 
-	now := time.Now()
-	l.mu.Lock()
-	defer l.mu.Unlock()
+	if errors.Is(err, ErrOutdated) && call.tries == 0 && l.releasePreemptedMembers(call) {
+		l.tryCall(call, call.binds)
+		return
+	}
+	if err != nil && (!errors.Is(err, ErrOutdated) || call.tries == 2) { // by then the room has been idle for a while
+		l.cfg.Logger.Warn("pod not bound", "pod", binds[0].Pod.String(), "node", binds[0].Node, "error", err)
+	}
 
-	call.tries, call.err, call.endedAt, call.firstEndedAt = call.tries+1, err, now, cmp.Or(call.firstEndedAt, now)
-	call.awaitsStorage = err != nil && slices.ContainsFunc(binds, func(b Binding) bool { return b.awaitsStorage(err) })
+	call.tries, call.err, call.firstEndedAt = call.tries+1, err, cmp.Or(call.firstEndedAt, time.Now())
+	awaitsStorage := err != nil && slices.ContainsFunc(binds, func(b Binding) bool { return b.awaitsStorage(err) })
 	for _, b := range binds {
-		switch a := b.assumption; {
-		case b.isSettled():
+		switch {
+		case b.isOver():
+		case b.withheld != nil, b.calls == 0 && !awaitsStorage:
+			l.closeAssumption(b.assumption)
 		case err == nil:
-			a.isInDoubt, a.isStored = true, true
+			b.isStored = true
 			l.queue.Done(b.Pod)
-		case errors.Is(err, clusterparts.ErrNotWritten) && !a.isInDoubt:
-			if !call.awaitsStorage {
-				l.releasePlacement(b.Placement, now)
-			}
-		default:
-			a.isInDoubt, a.isFailing = true, now.Sub(call.firstEndedAt) >= l.cfg.ConfirmWithin
+		case b.calls > 0:
+			b.isFailing = time.Since(call.firstEndedAt) >= l.cfg.ConfirmWithin
 			l.reviewNode(b.Node)
 		}
 	}
 
-	l.scheduleRepeat(call, now)
+	isFinal := err == nil || errors.Is(err, clusterparts.ErrNotWritten) && !awaitsStorage
+	l.scheduleRepeat(call, isFinal && l.cfg.AwaitPods != nil)
 }
 
-// isSettled reports whether the pod is confirmed, deleted or released. The caller holds mu.
-func (b Binding) isSettled() bool { return b.loop.assumed[b.Pod] != b.assumption }
+// isOver reports whether the pod needs no further call: it is confirmed, or its assumption ends. The caller holds mu.
+func (b Binding) isOver() bool { return b.loop.assumed[b.Pod] != b.assumption || b.isClosing }
 
-// scheduleRepeat has a call repeated for its pods that are not settled. The caller holds mu.
-func (l *loop) scheduleRepeat(call *bindCall, now time.Time) {
+// scheduleRepeat has a call repeated for the pods that need it, unless AwaitPods can tell its outcome without another
+// one. The caller holds mu.
+func (l *loop) scheduleRepeat(call *bindCall, isLeftToAwaitPods bool) {
 	delay := l.cfg.ConfirmWithin
-	if call.err != nil && !l.isLeftToAwaitPods(call) {
+	if call.err != nil && !isLeftToAwaitPods {
 		first := cmp.Or(l.cfg.Queue.Backoff, 100*time.Millisecond)
 		delay = retry.Delay(first, cmp.Or(l.cfg.Queue.MaxBackoff, max(first, delay)), call.tries-1)
 	}
-	if slices.ContainsFunc(call.binds, func(b Binding) bool { return !b.isSettled() }) {
-		key := strconv.FormatUint(l.repeats.seq, 10)
-		l.unsettled[key] = call
-		l.repeats.schedule(key, now.Add(delay))
+
+	call.binds = slices.DeleteFunc(call.binds, Binding.isOver)
+	if len(call.binds) == 0 {
+		return
 	}
-}
-
-// isLeftToAwaitPods reports whether AwaitPods can tell the outcome of a call that is not worth repeating.
-func (l *loop) isLeftToAwaitPods(call *bindCall) bool {
-	isFinal := call.err == nil || errors.Is(call.err, clusterparts.ErrNotWritten) && !call.awaitsStorage
-	return isFinal && l.cfg.AwaitPods != nil
-}
-
-// repeatCalls follows up the calls that are due. The caller holds mu.
-func (l *loop) repeatCalls(ctx context.Context, now time.Time) {
-	for l.calls < l.cfg.Batch {
-		key, isDue := l.repeats.takeDue(now)
-		if !isDue {
-			return
+	l.followUp(delay, func() {
+		var binds []Binding
+		for _, b := range call.binds {
+			switch eviction := l.evicting[b.Pod]; {
+			case b.isOver(), eviction != nil && eviction.retryAt.IsZero(): // a call would race with Evict
+			case isLeftToAwaitPods:
+				l.closeAssumption(b.assumption)
+			default:
+				binds = append(binds, b)
+			}
 		}
 
-		call := l.unsettled[key]
-		delete(l.unsettled, key)
-		call.binds = slices.DeleteFunc(call.binds, Binding.isSettled)
-		if len(call.binds) > 0 && l.isLeftToAwaitPods(call) {
-			l.wg.Go(func() { l.afterWatch(ctx, call.endedAt, func() { l.releaseUnsettled(call.binds...) }) })
-			continue
-		}
-
-		binds := slices.DeleteFunc(slices.Clone(call.binds), func(b Binding) bool { return !l.prepareRepeat(b, now) })
 		if len(binds) == 0 {
-			l.scheduleRepeat(call, now)
-			continue
-		}
-		l.calls++
-		l.startWorker(ctx, func() { l.bindPods(ctx, call, binds) })
-	}
-}
-
-// prepareRepeat reports whether to repeat a binding now. It releases a pod that cannot be on its node any more.
-func (l *loop) prepareRepeat(b Binding, now time.Time) bool {
-	a, eviction := b.assumption, l.evicting[b.Pod]
-	isEvicted := !a.evictedAt.IsZero()
-	if isEvicted && now.Sub(a.evictedAt) >= l.cfg.ConfirmWithin {
-		l.releaseUnsettled(b)
-		return false
-	}
-	if isEvicted || eviction != nil && eviction.retryAt.IsZero() {
-		return false
-	}
-
-	if pod := l.seen[b.Pod]; a.isInDoubt && l.cfg.AwaitPods == nil && pod.Pending() { // it has its room as it is now
-		a.planned, a.hasChanged = pod, false
-	}
-	a.isFailing = false
-	return true
-}
-
-// releaseUnsettled releases the pods whose calls have had no effect after all. The caller holds mu.
-func (l *loop) releaseUnsettled(binds ...Binding) {
-	for _, b := range binds {
-		if !b.isSettled() {
-			l.releasePlacement(b.Placement, time.Now())
-		}
-	}
-	l.wakeScheduler()
-}
-
-// releasePreemptedMembers takes the victims out of an outdated call, unless it has no other pods, and returns the rest.
-// Their preemptor may need the rest of the gang for its affinity. If all were placed again, it would preempt again.
-func (l *loop) releasePreemptedMembers(binds []Binding) (rest []Binding) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-
-	var victims []Binding
-	for _, b := range binds {
-		if _, isVictim := l.victims[b.Pod]; isVictim && !b.isSettled() {
-			victims = append(victims, b)
+			l.scheduleRepeat(call, isLeftToAwaitPods)
 		} else {
-			rest = append(rest, b)
+			l.tryCall(call, binds)
 		}
-	}
-	if len(rest) == 0 || len(victims) == 0 {
-		return binds
-	}
-
-	l.releaseUnsettled(victims...)
-	return rest
+	})
 }
 
-func (l *loop) storeBindings(ctx context.Context, binds []Binding) error {
+// releasePreemptedMembers takes the victims out of an outdated call, and reports whether other pods are to be tried
+// without them. Their preemptor may need those for its affinity. If all were placed again, it would preempt again.
+func (l *loop) releasePreemptedMembers(call *bindCall) bool {
+	before := len(call.binds)
+	call.binds = slices.DeleteFunc(slices.Clone(call.binds), func(b Binding) bool {
+		_, isVictim := l.victims[b.Pod]
+		if isVictim && before > 1 && !b.isOver() {
+			l.closeAssumption(b.assumption)
+			return true
+		}
+		return false
+	})
+	return 0 < len(call.binds) && len(call.binds) < before
+}
+
+func (l *loop) storeBindings(binds []Binding) error {
 	for _, b := range binds { // the call may have waited long for a worker
 		if err := b.check(nil); err != nil {
 			return err
@@ -378,112 +302,160 @@ func (l *loop) storeBindings(ctx context.Context, binds []Binding) error {
 	}
 
 	for _, b := range binds {
-		if err := l.provideVolumes(ctx, b); err != nil {
+		if err := l.provideVolumes(b); err != nil {
 			return fmt.Errorf("providing volumes: %w; for the pod, %w", err, clusterparts.ErrNotWritten)
 		}
 	}
 
 	if l.cfg.CommitBindings != nil {
-		return l.cfg.CommitBindings(ctx, slices.Clone(binds))
+		return l.cfg.CommitBindings(l.ctx, slices.Clone(binds))
 	}
-	return l.cfg.Bind(ctx, binds[0].Placement)
+	return l.cfg.Bind(l.ctx, binds[0].Placement)
 }
 
-func (l *loop) provideVolumes(ctx context.Context, b Binding) error {
-	a := b.assumption
-	if len(a.volumes) == 0 || a.isProvided {
-		return nil
-	}
-
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if b.isSettled() || a.hasChanged { // another claim may have its volumes by now
-		return outdatedError("pod", b.Pod.String())
-	}
-
-	l.countOffers(a.volumes, 1)
-	l.mu.Unlock()
-	err := l.cfg.Provide(ctx, a.volumes)
-	l.mu.Lock()
-
-	if errors.Is(err, clusterparts.ErrNotWritten) {
-		l.countOffers(a.volumes, -1)
-		return err
-	}
-
-	a.offeredAt = time.Now()
-	l.wg.Go(func() {
-		retry.Sleep(ctx, l.cfg.ConfirmWithin)
-		l.mu.Lock()
-		defer l.mu.Unlock()
-		l.countOffers(a.volumes, -1)
-	})
-	if err != nil {
-		return err
-	}
-
-	a.isProvided = true
-	for _, c := range a.volumes {
-		delete(l.unprovided, c.Claim)
-	}
-	return nil
-}
-
-// volumeOffer counts the calls of Provide that may have bound a volume to a claim.
-type volumeOffer struct {
-	claim string
-	calls int
-}
-
-// countOffers adds a call of Provide (delta 1) or removes it (delta -1). The State alone would free the volumes when
-// their pod leaves, although the call may yet bind them. The caller holds mu.
-func (l *loop) countOffers(choices []scheduler.VolumeChoice, delta int) {
-	for _, c := range choices {
-		l.offers[c.Volume] = volumeOffer{c.Claim, l.offers[c.Volume].calls + delta}
-		if l.offers[c.Volume].calls == 0 {
-			delete(l.offers, c.Volume)
-		}
-		if v, found := l.volumes[c.Volume]; found && v.Claim == "" {
-			_ = l.storeVolume(v) // this value has been accepted before
-			l.wakeScheduler()
-		}
+// withhold applies an event that ends an assumption, but only once the watch has shown all calls. A call names only the
+// pod, so it may have bound the pod after that event, or a new pod of that name. The caller holds mu.
+func (l *loop) withhold(a *assumption, apply func()) {
+	a.withheld, a.hasChanged = apply, true
+	if !a.isCalling && !a.isClosing { // otherwise the end of the call closes it
+		l.closeAssumption(a)
 	}
 }
 
-// storeVolume sets a volume in the State, reserved for the claim that it is offered to. The caller holds mu.
-func (l *loop) storeVolume(v scheduler.Volume) error {
-	v.Claim = cmp.Or(v.Claim, l.offers[v.Name].claim)
-	return l.state.SetVolume(v)
-}
-
-// storageKey names a claim or a volume. One field is set.
-type storageKey struct{ claim, volume string }
-
-// awaitsStorage reports whether a release after err would make what may have been provided for a pod look available. An
-// outdated placement waits only for ConfirmWithin, since a preemptor may need its room. The caller holds mu.
-func (b Binding) awaitsStorage(err error) bool {
-	l, a := b.loop, b.assumption
-	if a.offeredAt.IsZero() || errors.Is(err, ErrOutdated) && time.Since(a.offeredAt) >= l.cfg.ConfirmWithin {
-		return false
+// closeAssumption ends the calls for a pod, and its assumption once the watch has shown their outcome. No call may be
+// under way. The caller holds mu.
+func (l *loop) closeAssumption(a *assumption) {
+	a.isClosing, a.isFailing = true, false
+	if a.calls == 0 {
+		l.endAssumption(a)
+	} else {
+		l.afterWatch(l.podsBarrier, func() { l.endAssumption(a) })
 	}
-	return slices.ContainsFunc(a.volumes, func(c scheduler.VolumeChoice) bool {
-		return l.unseenStorage[storageKey{claim: c.Claim}] || l.unseenStorage[storageKey{volume: c.Volume}]
-	})
 }
 
-// releasePlacement frees the room of a pod that was not bound, and retries the pod. The caller holds mu.
-func (l *loop) releasePlacement(p scheduler.Placement, now time.Time) {
+// endAssumption applies the withheld event. Unless that has the pod bound or deleted, it frees the room and retries the
+// pod. The caller holds mu.
+func (l *loop) endAssumption(a *assumption) {
+	if a.withheld != nil {
+		a.withheld()
+	}
+	p := scheduler.Placement{Pod: a.planned.Ref(), Node: a.node}
+	if l.assumed[p.Pod] != a {
+		return
+	}
+
 	delete(l.assumed, p.Pod)
 	delete(l.evicting, p.Pod)
 	l.state.Unbind(p)
 	l.disturbances++                               // its gang may have counted on it
 	if _, isVictim := l.victims[p.Pod]; isVictim { // its place is free without an eviction
-		delete(l.victims, p.Pod)
 		_ = l.state.SetPod(l.seen[p.Pod]) // this value has been accepted before
 		l.reviewDrains()
 	}
-	l.refuteDisruption(l.disruptions[p.Pod])
+	if d := l.disruptions[p.Pod]; d != nil { // its budgets change only if it was bound before Evict
+		for _, c := range d.charges {
+			c.isUpdated = true
+		}
+	}
+	l.noteDeparture(p.Pod, false)
 
-	l.queue.Add(p.Pod, l.seen[p.Pod].Priority, false)
-	l.queue.Retry(p.Pod, now)
+	l.requeuePod(l.seen[p.Pod], false, false)
+	l.queue.Retry(p.Pod, time.Now())
+}
+
+// claimChoice is the volume that a plan has chosen for a claim.
+type claimChoice struct {
+	scheduler.VolumeChoice
+	isProvided bool
+}
+
+// volumeOffer counts the pods whose calls of Provide may have bound a volume to a claim.
+type volumeOffer struct {
+	claim string
+	pods  int
+}
+
+func (l *loop) provideVolumes(b Binding) error {
+	if len(b.volumes) == 0 || b.isProvided {
+		return nil
+	}
+
+	l.mu.Lock()
+	defer l.endChange()
+	if b.hasChanged { // another claim may have its volumes by now
+		return outdatedError("pod", b.Pod.String())
+	}
+
+	isFirst := b.offeredAt.IsZero()
+	l.countOffers(b.volumes, 1)
+	l.mu.Unlock()
+	err := l.cfg.Provide(l.ctx, b.volumes)
+	l.mu.Lock()
+
+	if !errors.Is(err, clusterparts.ErrNotWritten) {
+		b.offeredAt, b.isProvided = time.Now(), err == nil
+	}
+	if isFirst && !b.offeredAt.IsZero() {
+		l.followOffer(b)
+	} else {
+		l.countOffers(b.volumes, -1)
+	}
+
+	for _, c := range b.volumes {
+		if choice := l.choices[c.Claim]; choice != nil && err == nil {
+			choice.isProvided = true
+		}
+	}
+	return err
+}
+
+// followOffer keeps a pod's volumes for their claims until the watch has shown the outcome of Provide. If the pod has
+// left, it repeats a call whose outcome is unknown, since that could still bind them. The caller holds mu.
+func (l *loop) followOffer(b Binding) {
+	isBound := func(c scheduler.VolumeChoice) bool { return l.available[c.Volume].Name == "" }
+	isMoot := func(c scheduler.VolumeChoice) bool { return isBound(c) || l.choices[c.Claim] == nil }
+	withdraw := func() { l.countOffers(b.volumes, -1) }
+
+	l.followUp(l.cfg.ConfirmWithin, func() {
+		owed := slices.DeleteFunc(slices.Clone(b.volumes), isMoot)
+		switch {
+		case len(slices.DeleteFunc(slices.Clone(b.volumes), isBound)) == 0:
+			withdraw()
+		case l.assumed[b.Pod] == b.assumption, time.Since(b.offeredAt) < l.cfg.ConfirmWithin:
+			l.followOffer(b)
+		case b.isProvided || len(owed) == 0:
+			l.afterWatch(l.volumesBarrier, withdraw)
+		default:
+			l.startCall(func() error { return l.cfg.Provide(l.ctx, owed) }, func(err error) {
+				b.isProvided = err == nil || errors.Is(err, clusterparts.ErrNotWritten) // the store has answered
+				l.followOffer(b)
+			})
+		}
+	})
+}
+
+// countOffers adds an offer (delta 1) or removes it (delta -1). The State alone would free the volumes when their pod
+// leaves, although Provide may have bound them. The caller holds mu.
+func (l *loop) countOffers(choices []scheduler.VolumeChoice, delta int) {
+	for _, c := range choices {
+		l.offers[c.Volume] = volumeOffer{c.Claim, l.offers[c.Volume].pods + delta}
+		if l.offers[c.Volume].pods == 0 {
+			delete(l.offers, c.Volume)
+		}
+		if v, found := l.available[c.Volume]; found {
+			_ = l.onVolumeSet(v) // this value has been accepted before
+		}
+	}
+}
+
+// awaitsStorage reports whether a release after err would make what may have been provided for a pod look available. An
+// outdated placement waits only for ConfirmWithin, since a preemptor may need its room. The caller holds mu.
+func (b Binding) awaitsStorage(err error) bool {
+	l := b.loop
+	if b.offeredAt.IsZero() || errors.Is(err, ErrOutdated) && time.Since(b.offeredAt) >= l.cfg.ConfirmWithin {
+		return false
+	}
+	return slices.ContainsFunc(b.volumes, func(c scheduler.VolumeChoice) bool {
+		return l.choices[c.Claim] != nil || l.available[c.Volume].Name != ""
+	})
 }

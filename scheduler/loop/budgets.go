@@ -1,47 +1,41 @@
 package loop
 
 import (
-	"context"
 	"errors"
 	"maps"
 	"slices"
-	"time"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
 // budgetAccount holds the evictions that the observed value of a budget may not reflect yet. The State forgets its
 // charges whenever a budget is set, but the new value may be older than those evictions. The loop's mu guards it.
 type budgetAccount struct {
-	observed  scheduler.Budget
-	isDeleted bool      // it may return, so its charges stay until they expire
-	charges   []*charge // oldest first
-	falls     int       // how far Allowed has fallen for calls that are still under way
+	observed scheduler.Budget
+	charges  []*charge // oldest first
+	falls    int       // how far Allowed has fallen for calls that are still under way
 }
 
 // disruption is the eviction of a victim or of a drained pod, from the first call of Evict on.
 type disruption struct {
 	pod       scheduler.PodRef
 	charges   map[string]*charge // by the key of the budget
+	isDrain   bool
 	isCalling bool
-	possible  int       // counts the calls that may have evicted the pod
-	refuted   int       // how many of those are known to have had no effect
-	isStored  bool      // one of them has, or the watch has shown the pod leave
-	leftAt    time.Time // when the watch has shown that, or zero
+	doubtedBy *evictionAttempt // the last call that may have evicted the pod, or nil if none has
+	isStored  bool             // a call has evicted it, or the watch has shown the pod leave
+	hasLeft   bool             // the watch has shown that
 }
 
 // charge is a disruption in the account of one budget.
 type charge struct {
 	*disruption
-	updatedAt time.Time // of the budget's first value since the last call began, or zero
+	isUpdated  bool // the budget has had a value since the last call was checked, or may need none
+	isExpiring bool
 }
 
 func (l *loop) onBudgetSet(b scheduler.Budget) error {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-
 	if b.Validate() != nil {
 		return l.state.SetBudget(b) // counts the rejection
 	}
@@ -50,6 +44,13 @@ func (l *loop) onBudgetSet(b scheduler.Budget) error {
 	if account == nil {
 		account = &budgetAccount{}
 		l.budgets[b.Key()] = account
+	}
+
+	if account.observed.Selector.String() != b.Selector.String() { // it may select pods whose calls have begun
+		_ = l.state.SetBudget(b) // it has been validated
+		for _, d := range l.disruptions {
+			l.addCharges(d)
+		}
 	}
 
 	// A value reflects the pods that it lists. The rest of its fall stands for as many other evictions.
@@ -61,28 +62,31 @@ func (l *loop) onBudgetSet(b scheduler.Budget) error {
 	account.falls += max(int(account.observed.Allowed-b.Allowed)-listed, 0)
 
 	b.Disrupted = slices.Clone(b.Disrupted)
-	account.observed, account.isDeleted = b, false
-	account.noteUpdate()
+	account.observed = b
+	for _, c := range account.charges {
+		c.isUpdated = true
+	}
 	l.settleBudget(b.Key())
 	return nil
 }
 
+// onBudgetDeleted has a budget select no pod. It may return, so its charges stay until they expire.
 func (l *loop) onBudgetDeleted(key string) error {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-
 	if account := l.budgets[key]; account != nil {
-		account.isDeleted = true
-		account.noteUpdate()
-		l.settleBudget(key)
+		account.observed.Selector = nil
+		return l.onBudgetSet(account.observed)
 	}
-	return l.state.DeleteBudget(key)
+	return nil
 }
 
-func (a *budgetAccount) noteUpdate() {
-	for _, c := range a.charges {
-		if c.updatedAt.IsZero() {
-			c.updatedAt = time.Now()
+// noteSuccessor lets a pod that has got a node make up for a drained one. Their budget may be the same as before, and
+// then nobody writes it. The caller holds mu.
+func (l *loop) noteSuccessor(ref scheduler.PodRef) {
+	for _, key := range l.state.BudgetsOf(ref) {
+		charges := l.budgets[key].charges
+		if i := slices.IndexFunc(charges, func(c *charge) bool { return c.isDrain && !c.isUpdated }); i >= 0 {
+			charges[i].isUpdated = true
+			l.settleBudget(key)
 		}
 	}
 }
@@ -94,7 +98,7 @@ func (l *loop) settleBudget(key string) {
 		return
 	}
 
-	account.charges = slices.DeleteFunc(account.charges, func(c *charge) bool { return l.endCharge(key, c) })
+	account.charges = slices.DeleteFunc(account.charges, func(c *charge) bool { return l.endCharge(account, c) })
 	var calling, failed []scheduler.PodRef
 	left := account.observed
 	left.Disrupted = slices.Clip(left.Disrupted)
@@ -104,9 +108,9 @@ func (l *loop) settleBudget(key string) {
 			calls++
 		}
 		switch {
-		case !c.leftAt.IsZero():
+		case c.hasLeft:
 			left.Allowed = max(left.Allowed-1, 0)
-		case c.possible > c.refuted && left.Allowed > 0: // evicting this pod again costs nothing more
+		case c.doubtedBy != nil && left.Allowed > 0: // evicting this pod again costs nothing more
 			left.Allowed, left.Disrupted = left.Allowed-1, append(left.Disrupted, c.pod.Name)
 		case c.isCalling:
 			calling = append(calling, c.pod)
@@ -117,10 +121,9 @@ func (l *loop) settleBudget(key string) {
 	account.falls = min(account.falls, calls) // the rest had other causes
 
 	l.reviewDrains()
-	if account.isDeleted {
-		if len(account.charges) == 0 {
-			delete(l.budgets, key)
-		}
+	if left.Selector == nil && len(account.charges) == 0 {
+		delete(l.budgets, key)
+		_ = l.state.DeleteBudget(key) // never fails
 		return
 	}
 
@@ -131,39 +134,27 @@ func (l *loop) settleBudget(key string) {
 	}
 }
 
-// endCharge reports whether a charge is over. Otherwise it has the budget settled again when the charge expires.
-func (l *loop) endCharge(key string, c *charge) bool {
-	account := l.budgets[key]
+// endCharge reports whether a charge is over. Otherwise it has the charge expire, once it can.
+func (l *loop) endCharge(account *budgetAccount, c *charge) bool {
 	switch {
 	case !c.isStored:
 		return l.disruptions[c.pod] != c.disruption // it was given up
-	case c.updatedAt.IsZero(): // the value is older than the call
+	case !c.isUpdated: // the value is older than the call
 		return false
 	case account.falls > 0:
 		account.falls--
 		return true
-	case c.leftAt.IsZero():
+	case !c.hasLeft || c.isExpiring:
 		return false
 	}
 
 	// No fall comes if the victim was not healthy, or if the watch has merged the fall with a recovery.
-	expiry := slices.MaxFunc([]time.Time{c.leftAt, c.updatedAt}, time.Time.Compare).Add(l.cfg.ConfirmWithin)
-	if time.Now().Before(expiry) {
-		l.budgetExpiries.schedule(key, expiry)
-		return false
-	}
-	return true
-}
-
-// expireCharges settles the budgets that have a charge which is due. The caller holds mu.
-func (l *loop) expireCharges(now time.Time) {
-	for {
-		key, isDue := l.budgetExpiries.takeDue(now)
-		if !isDue {
-			return
-		}
-		l.settleBudget(key)
-	}
+	c.isExpiring = true
+	l.resolveLater(l.budgetsBarrier, func() bool { return slices.Contains(account.charges, c) }, func() {
+		account.charges = slices.DeleteFunc(account.charges, func(o *charge) bool { return o == c })
+		l.settleBudget(account.observed.Key())
+	})
+	return false
 }
 
 // reviewDrains has the drains that wait for a budget tried again. The caller holds mu.
@@ -175,8 +166,8 @@ func (l *loop) reviewDrains() {
 
 // beginDisruption records a call of Evict in the budgets of a victim or a drained pod. It returns nil for other pods.
 // The caller holds mu.
-func (l *loop) beginDisruption(due dueEviction) *disruption {
-	if _, isVictim := l.victims[due.Pod]; !isVictim && due.reason != Drained || l.cfg.Budgets == nil {
+func (l *loop) beginDisruption(due Eviction) *disruption {
+	if _, isVictim := l.victims[due.Pod]; !isVictim && due.Reason != Drained {
 		return nil
 	}
 
@@ -185,69 +176,40 @@ func (l *loop) beginDisruption(due dueEviction) *disruption {
 		d = &disruption{pod: due.Pod, charges: map[string]*charge{}}
 		l.disruptions[due.Pod] = d
 	}
-	for _, key := range l.state.BudgetsOf(due.Pod) {
+	l.addCharges(d)
+	d.isCalling, d.isDrain = true, due.Reason == Drained
+	return d
+}
+
+func (l *loop) addCharges(d *disruption) {
+	for _, key := range l.state.BudgetsOf(d.pod) {
 		if d.charges[key] == nil {
 			d.charges[key] = &charge{disruption: d}
 			l.budgets[key].charges = append(l.budgets[key].charges, d.charges[key])
 		}
 	}
-
-	d.isCalling = true
-	for _, c := range d.charges {
-		if !d.isStored {
-			c.updatedAt = time.Time{}
-		}
-	}
-	return d
 }
 
-// endCall records the result of a call of Evict. d may be nil. The caller holds mu.
-func (l *loop) endCall(ctx context.Context, d *disruption, err error) {
-	if d == nil || !d.leftAt.IsZero() {
+// endCall records the result of a call of Evict. The caller holds mu.
+func (l *loop) endCall(attempt *evictionAttempt, err error) {
+	d := attempt.disruption
+	if d == nil || d.hasLeft {
 		return
 	}
 
 	d.isCalling, d.isStored = false, d.isStored || err == nil
 	if !errors.Is(err, clusterparts.ErrNotWritten) {
-		d.possible++
-		if possible, ended := d.possible, time.Now(); l.cfg.AwaitPods != nil && len(d.charges) > 0 {
-			l.wg.Go(func() { l.refuteIfUnconfirmed(ctx, d, possible, ended) })
-		}
+		d.doubtedBy = attempt
 	}
 	l.settleDisruption(d)
-}
 
-// refuteIfUnconfirmed asks AwaitPods about the calls so far, unless the watch confirms one or another follows.
-func (l *loop) refuteIfUnconfirmed(ctx context.Context, d *disruption, possible int, ended time.Time) {
-	isOpen := func() bool { return d.possible == possible && d.leftAt.IsZero() }
-	retry.Sleep(ctx, l.cfg.ConfirmWithin)
-
-	l.mu.Lock()
-	wasOpen := isOpen()
-	l.mu.Unlock()
-	if wasOpen {
-		l.afterWatch(ctx, ended, func() {
-			if isOpen() {
-				l.refuteDisruption(d)
-			}
+	// AwaitPods refutes the calls so far, unless the watch confirms one or another follows.
+	isOpen := func() bool { return d.doubtedBy == attempt && !d.hasLeft }
+	if isOpen() && l.cfg.AwaitPods != nil && l.cfg.Budgets != nil {
+		l.resolveLater(l.podsBarrier, isOpen, func() {
+			d.doubtedBy, d.isStored = nil, false
+			l.settleDisruption(d)
 		})
-	}
-}
-
-// refuteDisruption records that no call has evicted the pod. d may be nil. The caller holds mu.
-func (l *loop) refuteDisruption(d *disruption) {
-	if d != nil {
-		d.refuted, d.isStored = d.possible, false
-		l.settleDisruption(d)
-	}
-}
-
-// confirmDisruption records that the watch has shown a pod leave. The caller holds mu.
-func (l *loop) confirmDisruption(ref scheduler.PodRef) {
-	if d := l.disruptions[ref]; d != nil {
-		delete(l.disruptions, ref)
-		d.isCalling, d.isStored, d.leftAt = false, true, time.Now()
-		l.settleDisruption(d)
 	}
 }
 
@@ -259,12 +221,11 @@ func (l *loop) settleDisruption(d *disruption) {
 
 	// The State keeps a victim's charge until the budget is set again.
 	_, isVictim := l.victims[d.pod]
-	isOff := !isVictim && d.leftAt.IsZero()
-	if isOff && !d.isCalling && d.possible == d.refuted {
+	if !isVictim && !d.isCalling && d.doubtedBy == nil {
 		delete(l.disruptions, d.pod)
 	}
 	for key, c := range d.charges {
-		if isOff || !c.updatedAt.IsZero() {
+		if !isVictim || c.isUpdated {
 			l.settleBudget(key)
 		}
 	}
@@ -273,5 +234,5 @@ func (l *loop) settleDisruption(d *disruption) {
 // awaitsOtherCalls reports whether a victim's budget may count twice an eviction whose call has not returned.
 func (l *loop) awaitsOtherCalls(ref scheduler.PodRef) bool {
 	hasFallen := func(key string) bool { return l.budgets[key].falls > 0 }
-	return l.cfg.Budgets != nil && slices.ContainsFunc(l.state.BudgetsOf(ref), hasFallen)
+	return slices.ContainsFunc(l.state.BudgetsOf(ref), hasFallen)
 }

@@ -1,6 +1,7 @@
 package loop
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"time"
@@ -26,7 +27,8 @@ type Config struct {
 	// the keys of scheduler.Config.Profiles.
 	SchedulerNames []string
 
-	// Nodes and Pods watch the cluster. Required. A pod is pending while its Node is empty.
+	// Nodes and Pods watch the cluster. Required. A pod is pending while its Node is empty. To end a doubt, the loop
+	// may start Pods, Budgets or Volumes again, and relies on the new snapshot to have all that is stored.
 	Nodes clusterparts.Watch[scheduler.Node]
 	Pods  clusterparts.Watch[scheduler.Pod]
 
@@ -94,7 +96,7 @@ type Config struct {
 
 	// AwaitPods returns nil once no call that has returned can still take effect, and the Pods watch has delivered all
 	// that is stored. Then the loop frees the room and the budgets of the calls that the watch has not confirmed, and
-	// need not repeat a binding that is outdated. An error is retried. Default: only the watch ends a doubt.
+	// need not repeat a binding that is outdated. An error is retried. Default: the loop repeats calls and reads Pods.
 	AwaitPods func(context.Context) error
 
 	// Pending receives the diagnosis of each unschedulable pod. Calls come one at a time, in no particular order, on a
@@ -147,39 +149,24 @@ func (cfg *Config) defaultAndValidate() error {
 	if cfg.StorageClasses != nil && cfg.Provide == nil {
 		errs.Add("Provide", "required with StorageClasses")
 	}
-	if cfg.LostAfter == 0 {
-		cfg.LostAfter = DefaultLostAfter
+	if cfg.LostAfter != Never {
+		defaultWithin(&errs, "LostAfter", &cfg.LostAfter, DefaultLostAfter, time.Millisecond, 24*time.Hour)
 	}
-	if cfg.LostAfter < time.Millisecond || cfg.LostAfter > 24*time.Hour && cfg.LostAfter != Never {
-		errs.Addf("LostAfter", "%v is not between 1ms and 24h", cfg.LostAfter)
-	}
+	defaultWithin(&errs, "Workers", &cfg.Workers, 16, 1, 1024)
+	defaultWithin(&errs, "Batch", &cfg.Batch, 256, 1, 65536)
+	defaultWithin(&errs, "ConfirmWithin", &cfg.ConfirmWithin, 10*time.Second, 100*time.Millisecond, time.Hour)
 
-	if cfg.Workers == 0 {
-		cfg.Workers = 16
-	}
-	if cfg.Batch == 0 {
-		cfg.Batch = 256
-	}
-	if cfg.ConfirmWithin == 0 {
-		cfg.ConfirmWithin = 10 * time.Second
-	}
-
-	if cfg.Workers < 1 || cfg.Workers > 1024 {
-		errs.Addf("Workers", "%d is not between 1 and 1024", cfg.Workers)
-	}
-	if cfg.Batch < 1 || cfg.Batch > 65536 {
-		errs.Addf("Batch", "%d is not between 1 and 65536", cfg.Batch)
-	}
-	if cfg.ConfirmWithin < 100*time.Millisecond || cfg.ConfirmWithin > time.Hour {
-		errs.Addf("ConfirmWithin", "%v is not between 100ms and 1h", cfg.ConfirmWithin)
-	}
-
-	if cfg.Logger == nil {
-		cfg.Logger = slog.New(slog.DiscardHandler)
-	}
+	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	if cfg.State != nil && cfg.State.Version() > 0 {
 		errs.Add("State", "not new")
 	}
 
 	return errs.Err()
+}
+
+func defaultWithin[T cmp.Ordered](errs *validation.FieldErrors, field string, value *T, byDefault, least, most T) {
+	*value = cmp.Or(*value, byDefault)
+	if *value < least || *value > most {
+		errs.Addf(field, "%v is not between %v and %v", *value, least, most)
+	}
 }

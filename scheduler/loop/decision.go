@@ -18,8 +18,8 @@ var ErrOutdated = fmt.Errorf("loop: the decision is outdated: %w", clusterparts.
 type Binding struct {
 	scheduler.Placement
 
-	loop       *loop
-	assumption *assumption
+	loop *loop
+	*assumption
 }
 
 // Check returns an error that wraps [ErrOutdated] unless stored, the pod as the caller's transaction has read it, is
@@ -33,7 +33,7 @@ func (b Binding) Check(stored scheduler.Pod) error {
 	return b.check(&stored)
 }
 
-// check is Check. stored is nil before the call.
+// check is Check. stored is nil before the call, which then counts as under way.
 func (b Binding) check(stored *scheduler.Pod) error {
 	l, a := b.loop, b.assumption
 	l.mu.Lock()
@@ -43,13 +43,16 @@ func (b Binding) check(stored *scheduler.Pod) error {
 		a.isStored = true
 	}
 	isAsPlanned := stored == nil || stored.Pending() && samePremises(stored, &a.planned)
-	if !isAsPlanned || l.assumed[b.Pod] != a || a.hasChanged {
+	if !isAsPlanned || b.isOver() || a.hasChanged {
 		return outdatedError("pod", b.Pod.String())
 	}
 	if a.fitsAt != l.disturbances && !l.mayBind(b) {
 		return outdatedError("node", b.Node)
 	}
 	a.fitsAt = l.disturbances
+	if stored == nil {
+		a.calls, a.isCalling = a.calls+1, true
+	}
 	return nil
 }
 
@@ -63,7 +66,7 @@ var roomFilters = []scheduler.Filter{
 func (l *loop) mayBind(b Binding) bool {
 	_, isVictim := l.victims[b.Pod]
 	switch {
-	case !b.assumption.isInDoubt:
+	case !b.isInDoubt():
 		return l.state.Fits(b.Pod)
 	case l.cfg.AwaitPods != nil:
 		return !isVictim && l.state.Fits(b.Pod)
@@ -101,6 +104,7 @@ type Eviction struct {
 	Why    string // the reason in words, for people
 
 	loop    *loop
+	at      time.Time // when it is due
 	attempt *evictionAttempt
 }
 
@@ -108,20 +112,28 @@ type Eviction struct {
 // or changed, or the reason for the eviction is gone. So first read the rows of Pod and For in the transaction, and
 // wait until the Pods watch has delivered those versions. Check is safe for concurrent use, and does not wait for I/O.
 func (e Eviction) Check() error {
-	l := e.loop
-	if l == nil {
+	if e.loop == nil {
 		return outdatedError("pod", e.Pod.String())
 	}
 
-	l.mu.Lock()
-	defer l.mu.Unlock()
+	e.loop.mu.Lock()
+	defer e.loop.endChange()
+	return e.checkLocked()
+}
 
+func (e Eviction) checkLocked() error {
+	l := e.loop
 	pod, _ := l.state.Pod(e.Pod)
-	if l.evicting[e.Pod] != e.attempt || e.attempt.hasChanged || pod.Finished {
+	if l.evicting[e.Pod] != e.attempt || !samePremises(&pod, &e.attempt.planned) || pod.Finished {
 		return outdatedError("pod", e.Pod.String())
 	}
 	if !l.reasonHolds(e) {
 		return outdatedError("the reason to evict pod", e.Pod.String())
+	}
+	if d := e.attempt.disruption; d != nil && !d.isStored {
+		for _, c := range d.charges {
+			c.isUpdated = false // the values so far are older than this call's write
+		}
 	}
 	return nil
 }
@@ -137,7 +149,7 @@ func (l *loop) reasonHolds(e Eviction) bool {
 		return isVictim && !l.isNeedlessVictim(e.Pod)
 	default:
 		now := time.Now()
-		isSame := func(d dueEviction) bool { return d.Pod == e.Pod && d.reason == e.Reason && !d.At.After(now) }
+		isSame := func(d Eviction) bool { return d.Pod == e.Pod && d.Reason == e.Reason && !d.at.After(now) }
 		isDue := l.disturbances == e.attempt.dueAt || slices.ContainsFunc(l.listTaintEvictions(e.Node, now), isSame)
 		return isDue && (e.Reason == Tainted || l.chargeVictims(e.Pod))
 	}

@@ -4,10 +4,12 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/watch"
 	"github.com/clusterparts/clusterparts/scheduler"
 )
@@ -122,6 +124,56 @@ func TestZeroDecisionsAreOutdated(t *testing.T) {
 	for _, err := range []error{Binding{}.Check(scheduler.Pod{}), Eviction{}.Check()} {
 		if !errors.Is(err, ErrOutdated) {
 			t.Errorf("the error is %v", err)
+		}
+	}
+}
+
+// Each member needs the other on its node, so neither could be placed first. The first try fails for one of them.
+func TestGangWithMutualAffinitiesStarts(t *testing.T) {
+	for _, isAtomic := range []bool{false, true} {
+		for _, failure := range []error{nil, errRefused, errors.New("timeout")} {
+			synctest.Test(t, func(t *testing.T) {
+				c := &gangCluster{}
+				c.putNode("n1", 2)
+				c.putNode("n2", 2)
+				c.setMin(2)
+
+				var hasFailed atomic.Bool
+				bind := func(ctx context.Context, placements ...scheduler.Placement) (err error) {
+					if failure != nil && !hasFailed.Swap(true) {
+						return failure
+					}
+					for _, to := range placements {
+						err = errors.Join(err, c.doBind(ctx, to))
+					}
+					return err
+				}
+
+				cfg := c.syncedConfig()
+				cfg.Bind = func(ctx context.Context, to scheduler.Placement) error { return bind(ctx, to) }
+				if isAtomic {
+					cfg.Bind = nil
+					cfg.CommitBindings = func(ctx context.Context, both []Binding) error {
+						return bind(ctx, both[0].Placement, both[1].Placement)
+					}
+				}
+
+				runLoop(t, cfg, func() {
+					for name, partner := range map[string]string{"a": "b", "b": "a"} {
+						selector, _ := clusterparts.ParseSelector("role=" + partner)
+						c.pods.Put("d/"+name, scheduler.Pod{
+							Namespace: "d", Name: name, Gang: "g", Labels: clusterparts.Labels{"role": name},
+							Requests:    scheduler.Resources{"cpu": 1},
+							PodAffinity: []scheduler.PodTerm{{Selector: selector, TopologyKey: clusterparts.LabelHostname}},
+						}, 0)
+						advanceTime(time.Minute)
+					}
+				})
+
+				if a, b := c.nodeOf("a"), c.nodeOf("b"); a == "" || a != b || len(c.evicted()) > 0 {
+					t.Errorf("atomic %v, after %v: a on %q, b on %q, evicted %q", isAtomic, failure, a, b, c.evicted())
+				}
+			})
 		}
 	}
 }

@@ -2,7 +2,6 @@ package loop
 
 import (
 	"cmp"
-	"context"
 	"errors"
 	"slices"
 	"time"
@@ -16,45 +15,47 @@ const retryDelay = time.Second
 
 // evictionAttempt is a call of Config.Evict. The loop's mu guards the fields that change.
 type evictionAttempt struct {
-	reason      Reason
-	repeats     int           // counts the calls for this reason, from the first one that has succeeded
-	dueAt       uint64        // the loop's disturbances at the decision
-	hasChanged  bool          // the watch has reported another value of the pod
-	retryAt     time.Time     // when Evict may be called again; zero during the call
-	gang        *gangEviction // of a victim, or nil
-	disruption  *disruption   // nil if the eviction ignores budgets
-	unconfirmed *assumption   // of a pod whose Bind keeps failing, or nil
+	reason     Reason
+	repeats    int           // counts the calls for this reason, from the first one that has succeeded
+	dueAt      uint64        // the loop's disturbances at the decision
+	planned    scheduler.Pod // the value that the decision was made for
+	retryAt    time.Time     // when Evict may be called again; zero during the call
+	gang       *gangEviction // of a victim, or nil
+	disruption *disruption   // nil if the eviction ignores budgets
 }
 
 // reviewNode has the next cycle look for evictions on a node. The caller holds mu.
-func (l *loop) reviewNode(node string) {
-	if node != "" && l.cfg.canEvict() {
-		l.agenda.schedule(node, time.Now())
+func (l *loop) reviewNode(node string) { l.scheduleVisit(node, time.Now()) }
+
+// scheduleVisit plans a visit of a node, unless an earlier one is planned. Each visit must schedule the next one that
+// it needs. The caller holds mu.
+func (l *loop) scheduleVisit(node string, at time.Time) {
+	if planned, isPlanned := l.nextVisit[node]; node == "" || !l.cfg.canEvict() || isPlanned && !at.Before(planned) {
+		return
 	}
+
+	l.nextVisit[node] = at
+	l.visits.add(at, func() {
+		if l.nextVisit[node].Equal(at) {
+			delete(l.nextVisit, node)
+			l.visitNode(node, time.Now())
+		}
+	})
 }
 
-// collectEvictions returns the pods to evict now: for a missing node, a preemptor or a taint. The caller holds mu.
-func (l *loop) collectEvictions(now time.Time) (out []Eviction) {
-	for l.calls < l.cfg.Batch {
-		node, isDue := l.agenda.takeDue(now)
-		if !isDue {
-			break
+// visitNode starts the evictions that are due: for a missing node, a preemptor or a taint. The caller holds mu.
+func (l *loop) visitNode(node string, now time.Time) {
+	var waiting scheduler.PodRef
+	for _, due := range l.listEvictions(node, now) {
+		switch {
+		case !l.isReadyToEvict(due, now):
+		case due.Reason == Drained && !l.chargeVictims(due.Pod):
+			waiting = cmp.Or(waiting, due.Pod)
+		default:
+			l.beginEviction(due)
 		}
-
-		var waiting scheduler.PodRef
-		for _, due := range l.listEvictions(node, now) {
-			switch {
-			case !l.isReadyToEvict(due, now):
-			case due.reason == Drained && !l.chargeVictims(due.Pod):
-				waiting = cmp.Or(waiting, due.Pod)
-			default:
-				out = append(out, l.beginEviction(due))
-			}
-		}
-		l.noteWaitingDrain(node, waiting)
 	}
-
-	return out
+	l.noteWaitingDrain(node, waiting)
 }
 
 // noteWaitingDrain records the first pod of a node that waits for a budget, or that none does.
@@ -68,14 +69,8 @@ func (l *loop) noteWaitingDrain(node string, pod scheduler.PodRef) {
 	}
 }
 
-// dueEviction is a reason to evict a pod, now or later.
-type dueEviction struct {
-	scheduler.Due
-	reason Reason
-}
-
 // listEvictions returns all reasons to evict the pods of a node.
-func (l *loop) listEvictions(node string, now time.Time) (all []dueEviction) {
+func (l *loop) listEvictions(node string, now time.Time) (all []Eviction) {
 	isLost := !l.presentNodes[node] && l.cfg.evictsLostPods()
 
 	var pods []scheduler.PodRef
@@ -94,20 +89,20 @@ func (l *loop) listEvictions(node string, now time.Time) (all []dueEviction) {
 	for _, ref := range pods {
 		if isLost {
 			at := since.Add(l.cfg.LostAfter)
-			all = append(all, dueEviction{scheduler.Due{Pod: ref, Node: node, At: at}, NodeLost})
+			all = append(all, Eviction{Pod: ref, Node: node, Reason: NodeLost, at: at})
 		}
 		if v, isVictim := l.victims[ref]; isVictim {
-			all = append(all, dueEviction{scheduler.Due{Pod: ref, Node: node, At: now}, v.reason()})
+			all = append(all, Eviction{Pod: ref, Node: node, Reason: v.reason(), at: now})
 		}
 	}
 	return append(all, l.listTaintEvictions(node, now)...)
 }
 
 // listTaintEvictions lists what a node's other taints evict before what its drain does, since those come first.
-func (l *loop) listTaintEvictions(name string, now time.Time) (all []dueEviction) {
-	add := func(list []scheduler.Due, reason Reason) []dueEviction {
+func (l *loop) listTaintEvictions(name string, now time.Time) (all []Eviction) {
+	add := func(list []scheduler.Due, reason Reason) []Eviction {
 		for _, due := range list {
-			all = append(all, dueEviction{due, reason})
+			all = append(all, Eviction{Pod: due.Pod, Node: name, Reason: reason, at: due.At})
 		}
 		return all
 	}
@@ -135,42 +130,44 @@ func isDrain(t scheduler.Taint) bool {
 }
 
 // isReadyToEvict reports whether Evict may be called now. Otherwise the pod's node is visited again.
-func (l *loop) isReadyToEvict(due dueEviction, now time.Time) bool {
+func (l *loop) isReadyToEvict(due Eviction, now time.Time) bool {
 	last, a := l.evicting[due.Pod], l.assumed[due.Pod]
 
 	// If neither Bind nor AwaitPods tells whether a pod is on its node, only Evict can free its room. After a
 	// success the watch will tell, unless it has skipped the binding, which cannot be repeated on a lost node.
-	isStuck := a != nil && l.cfg.AwaitPods == nil && a.isFailing && a.evictedAt.IsZero() &&
-		(!a.isStored || due.reason == NodeLost)
+	isStuck := a != nil && l.cfg.AwaitPods == nil && a.isFailing && (!a.isStored || due.Reason == NodeLost)
 	switch {
 	case a != nil && !isStuck, last != nil && last.retryAt.IsZero():
 		return false // the watch's confirmation, or the end of the call, brings the next visit
 	case last != nil && now.Before(last.retryAt):
-		l.agenda.schedule(due.Node, last.retryAt)
+		l.scheduleVisit(due.Node, last.retryAt)
 		return false
-	case now.Before(due.At) || l.calls >= l.cfg.Batch:
-		l.agenda.schedule(due.Node, due.At)
+	case now.Before(due.at) || l.calls >= l.cfg.Batch:
+		l.scheduleVisit(due.Node, due.at)
 		return false
 	}
 	return true
 }
 
-// beginEviction counts a call of Evict.
-func (l *loop) beginEviction(due dueEviction) Eviction {
-	attempt := &evictionAttempt{reason: due.reason, dueAt: l.disturbances, gang: l.victims[due.Pod].gang}
-	if last := l.evicting[due.Pod]; last != nil && last.reason == due.reason {
+// beginEviction starts a call of Evict.
+func (l *loop) beginEviction(e Eviction) {
+	attempt := &evictionAttempt{reason: e.Reason, dueAt: l.disturbances, gang: l.victims[e.Pod].gang}
+	if last := l.evicting[e.Pod]; last != nil && last.reason == e.Reason {
 		attempt.repeats = last.repeats
 	}
-	attempt.disruption, attempt.unconfirmed = l.beginDisruption(due), l.assumed[due.Pod]
-	l.evicting[due.Pod] = attempt
-	l.calls++
+	attempt.planned, _ = l.state.Pod(e.Pod)
+	attempt.disruption = l.beginDisruption(e)
+	l.evicting[e.Pod] = attempt
 	if attempt.gang != nil {
 		attempt.gang.calls++
 	}
 
-	e := Eviction{Pod: due.Pod, Node: due.Node, For: l.victims[due.Pod].preemptor, Reason: due.reason}
+	e.For = l.victims[e.Pod].preemptor
 	e.Why, e.loop, e.attempt = e.explain(), l, attempt
-	return e
+	if attempt.repeats == 1 { // later repetitions would flood the log
+		l.cfg.Logger.Warn("eviction not confirmed", "pod", e.Pod.String(), "node", e.Node, "reason", e.Reason)
+	}
+	l.startCall(func() error { return l.storeEviction(e) }, func(err error) { l.finishEviction(e, err) })
 }
 
 func (e Eviction) explain() string {
@@ -186,16 +183,8 @@ func (e Eviction) explain() string {
 	}
 }
 
-func (l *loop) evictPod(ctx context.Context, e Eviction) {
-	if e.attempt.repeats == 1 { // later repetitions would flood the log
-		l.cfg.Logger.Warn("eviction not confirmed", "pod", e.Pod.String(), "node", e.Node, "reason", e.Reason)
-	}
-
-	err := l.storeEviction(ctx, e)
-	if ctx.Err() != nil {
-		return
-	}
-
+// finishEviction records the outcome of a call. The caller holds mu.
+func (l *loop) finishEviction(e Eviction, err error) {
 	delay := l.cfg.ConfirmWithin // retry if the watch does not report the eviction
 	if err != nil {
 		delay = retryDelay
@@ -205,20 +194,16 @@ func (l *loop) evictPod(ctx context.Context, e Eviction) {
 	}
 
 	// If the loop's view holds and the store calls it outdated, then the store does not have the pod on that node.
-	isOffNode := err == nil || e.attempt.unconfirmed != nil && errors.Is(err, ErrOutdated) && e.Check() == nil
-
-	l.mu.Lock()
-	defer l.mu.Unlock()
-
-	if a := e.attempt.unconfirmed; a != nil && isOffNode {
-		a.evictedAt = time.Now()
+	if a := l.assumed[e.Pod]; a != nil && a.isFailing && l.evicting[e.Pod] == e.attempt &&
+		(err == nil || errors.Is(err, ErrOutdated) && e.checkLocked() == nil) {
+		l.closeAssumption(a)
 	}
 	if err == nil || e.attempt.repeats > 0 {
 		e.attempt.repeats++
 	}
 	e.attempt.retryAt = time.Now().Add(delay)
 	l.reviewNode(e.Node)
-	l.endCall(ctx, e.attempt.disruption, err)
+	l.endCall(e.attempt, err)
 	if gang := e.attempt.gang; gang != nil {
 		gang.calls--
 		gang.hasBegun = gang.hasBegun || err == nil
@@ -232,13 +217,13 @@ func (l *loop) evictPod(ctx context.Context, e Eviction) {
 	}
 }
 
-func (l *loop) storeEviction(ctx context.Context, e Eviction) error {
+func (l *loop) storeEviction(e Eviction) error {
 	if err := e.Check(); err != nil { // the call may have waited long for a worker
 		return err
 	}
 
 	if l.cfg.CommitEviction != nil {
-		return l.cfg.CommitEviction(ctx, e)
+		return l.cfg.CommitEviction(l.ctx, e)
 	}
-	return l.cfg.Evict(ctx, e.Pod, e.Why)
+	return l.cfg.Evict(l.ctx, e.Pod, e.Why)
 }

@@ -134,7 +134,7 @@ func TestProvidedVolumeOutlastsAFailedCall(t *testing.T) {
 	}
 }
 
-// The call for a deleted pod may bind its volume until ConfirmWithin after its end. This one never does.
+// The calls for a deleted pod time out, and may bind its volume for as long as its claim exists. They never do.
 func TestOfferedVolumeOutlastsItsPod(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var (
@@ -171,12 +171,13 @@ func TestOfferedVolumeOutlastsItsPod(t *testing.T) {
 			advanceTime(time.Second)
 			c.pods.Delete("d/a", 0)
 			c.put(scheduler.Pod{Name: "b", Claims: []string{"b"}}, 1)
-			advanceTime(time.Minute + 5*time.Second)
+			advanceTime(time.Hour)
 			if c.nodeOf("b") != "" {
 				t.Error("b has got the volume that was offered to a")
 			}
 
-			advanceTime(time.Minute)
+			claims.Delete("d/a", 0)
+			advanceTime(2 * time.Minute)
 			if c.nodeOf("b") == "" {
 				t.Error("the volume stays reserved")
 			}

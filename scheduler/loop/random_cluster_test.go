@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"iter"
 	"math/rand"
 	"slices"
 	"strings"
@@ -37,6 +38,8 @@ type simulation struct {
 	isUnsure     bool // calls fail without saying whether they have written
 	awaitsPods   bool // the loop has AwaitPods
 
+	hasCurrentSnapshots bool // a watch that starts again is not late
+
 	watched struct {
 		nodes   watch.Set[scheduler.Node]
 		pods    watch.Set[scheduler.Pod]
@@ -60,8 +63,13 @@ type simulation struct {
 	lateBudgets     []scheduler.Budget // stored, but not yet in the watch; oldest first
 	lateTill        time.Time          // until then, the watches of pods and budgets deliver nothing
 	lateEvents      []func()           // what they hold back
-	doubted         map[string]string  // by pod: the node of its last Bind with an unknown outcome
+	doubted         map[string]string  // by pod: the node of its last Bind with an outcome unknown to the loop
 	hasLostEviction bool               // a call of Evict was lost, which the loop can learn only from AwaitPods
+
+	timesOutTill    map[string]time.Time // by pod: until then, its bindings get no response
+	storageLateTill time.Time            // until then, the watches of storage do not show that a disk is bound
+	lateStorage     []func()             // what they hold back
+	unwrittenFor    []string             // the successors of drained pods whose budgets were not written
 
 	called chan struct{}
 	mu     sync.Mutex
@@ -75,7 +83,7 @@ type stoppingPod struct {
 }
 
 // loopCall is a call of the loop that waits for its response. One of the first three fields is set,
-// except for AwaitPods.
+// except for AwaitPods and a new snapshot.
 type loopCall struct {
 	volumes  []scheduler.VolumeChoice
 	bindings []loop.Binding
@@ -85,11 +93,13 @@ type loopCall struct {
 	result chan error
 }
 
-const awaitOrder = "4"
+const awaitOrder, awaitStorageOrder = "4", "5"
 
 var (
 	errUnavailable = fmt.Errorf("the store is unavailable: %w", clusterparts.ErrNotWritten)
 	errTimeout     = errors.New("no response")
+
+	drainTaint = scheduler.Taint{Key: "node.kubernetes.io/unschedulable", Effect: scheduler.NoExecute}
 )
 
 func (s *simulation) notef(format string, args ...any) {
@@ -105,7 +115,8 @@ func (s *simulation) failf(format string, args ...any) {
 func (s *simulation) restartLoop() {
 	s.stopLoop()
 	s.catchUp()
-	s.hasLostEviction = false
+	s.catchUpStorage()
+	s.hasLostEviction, s.unwrittenFor = false, nil
 	s.notef("the loop starts")
 	s.oracle.noteRestart()
 
@@ -113,8 +124,8 @@ func (s *simulation) restartLoop() {
 	s.state, _ = scheduler.New(scheduler.Config{})
 	cfg := loop.Config{
 		State: s.state, Preempt: s.preempt, Workers: 64,
-		Nodes: w.nodes.Watch, Pods: w.pods.Watch, Gangs: w.gangs.Watch, Quotas: w.quotas.Watch,
-		Budgets: w.budgets.Watch,
+		Nodes: w.nodes.Watch, Pods: catchUpAtRestart(s, w.pods.Watch, awaitOrder), Gangs: w.gangs.Watch,
+		Quotas: w.quotas.Watch, Budgets: catchUpAtRestart(s, w.budgets.Watch, awaitOrder),
 		CommitEviction: func(ctx context.Context, e loop.Eviction) error {
 			return s.call(ctx, &loopCall{eviction: e, order: "3" + e.Pod.String()})
 		},
@@ -135,7 +146,8 @@ func (s *simulation) restartLoop() {
 		cfg.AwaitPods = func(ctx context.Context) error { return s.call(ctx, &loopCall{order: awaitOrder}) }
 	}
 	if s.hasStorage {
-		cfg.Claims, cfg.Volumes, cfg.StorageClasses = w.claims.Watch, w.volumes.Watch, w.classes.Watch
+		cfg.Claims, cfg.StorageClasses = w.claims.Watch, w.classes.Watch
+		cfg.Volumes = catchUpAtRestart(s, w.volumes.Watch, awaitStorageOrder)
 		cfg.Provide = func(ctx context.Context, choices []scheduler.VolumeChoice) error {
 			return s.call(ctx, &loopCall{volumes: choices, order: "1" + choices[0].Claim})
 		}
@@ -153,6 +165,18 @@ func (s *simulation) restartLoop() {
 		running.Wait()
 	}
 	s.afterWrite()
+}
+
+// catchUpAtRestart has the late events delivered before a watch starts again, if snapshots are current.
+func catchUpAtRestart[T any](s *simulation, w clusterparts.Watch[T], order string) clusterparts.Watch[T] {
+	hasStarted := false
+	return func(ctx context.Context) iter.Seq2[clusterparts.Event[T], error] {
+		if hasStarted && s.hasCurrentSnapshots {
+			_ = s.call(ctx, &loopCall{order: order}) // the watch reports the end of ctx
+		}
+		hasStarted = true
+		return w(ctx)
+	}
 }
 
 // call hands a call of the loop to the test's goroutine.
@@ -213,7 +237,9 @@ func (s *simulation) serveCalls() {
 		switch {
 		case c.order == awaitOrder:
 			s.catchUp()
-		case s.isUnsure && s.rng.Intn(3) == 0:
+		case c.order == awaitStorageOrder:
+			s.catchUpStorage()
+		case c.bindings != nil && time.Now().Before(s.timesOutTill[c.order[1:]]), s.isUnsure && s.rng.Intn(3) == 0:
 			err = s.loseCall(c)
 		case s.isFlaky && c.eviction.Node == "" && s.rng.Intn(4) == 0:
 			s.notef("the call for %s fails", c.order[1:])
@@ -271,11 +297,22 @@ func (s *simulation) catchUp() {
 	}
 }
 
+func (s *simulation) catchUpStorage() {
+	for len(s.lateStorage) > 0 {
+		s.lateStorage[0]()
+		s.lateStorage = s.lateStorage[1:]
+		s.afterWrite()
+	}
+}
+
 // runFor serves the loop and stops terminating pods, while time passes.
 func (s *simulation) runFor(d time.Duration) {
 	for end := time.Now().Add(d); ; {
 		if !time.Now().Before(s.lateTill) {
 			s.catchUp()
+		}
+		if !time.Now().Before(s.storageLateTill) {
+			s.catchUpStorage()
 		}
 		s.serveCalls()
 		next := end
@@ -283,8 +320,10 @@ func (s *simulation) runFor(d time.Duration) {
 			next = s.stopping[0].at
 		}
 
-		if time.Now().Before(s.lateTill) && s.lateTill.Before(next) {
-			next = s.lateTill
+		for _, till := range []time.Time{s.lateTill, s.storageLateTill} {
+			if time.Now().Before(till) && till.Before(next) {
+				next = till
+			}
 		}
 
 		switch {
@@ -346,8 +385,17 @@ func (s *simulation) provide(choices []scheduler.VolumeChoice) {
 		after := s.withVolumes([]scheduler.VolumeChoice{choice})
 		claim := after.claims[choice.Claim]
 		s.notef("%s gets the volume %s", claim.Key(), claim.Volume)
-		putRow(s, s.volumes, &s.watched.volumes, after.volumes[claim.Volume])
-		putRow(s, s.claims, &s.watched.claims, claim)
+		volume := after.volumes[claim.Volume]
+		if choice.Volume == "" || !time.Now().Before(s.storageLateTill) {
+			putRow(s, s.volumes, &s.watched.volumes, volume)
+			putRow(s, s.claims, &s.watched.claims, claim)
+			continue
+		}
+
+		s.volumes[volume.Name], s.claims[claim.Key()] = volume, claim
+		s.lateStorage = append(s.lateStorage,
+			func() { s.watched.volumes.Put(volume.Name, volume, 0) },
+			func() { s.watched.claims.Put(claim.Key(), claim, 0) })
 	}
 }
 
@@ -376,6 +424,9 @@ func (s *simulation) bind(bindings []loop.Binding) error {
 		p.Share.Device = b.Device
 		s.notef("%s starts on %s", p.Key(), p.Node)
 		s.oracle.checkBinding(p)
+		if time.Now().Before(s.lateTill) { // the call will be repeated, perhaps for a pod that is pending again
+			s.doubted[p.Key()] = p.Node
+		}
 		s.putPod(*p)
 	}
 	return nil
@@ -404,11 +455,14 @@ func (s *simulation) evict(e loop.Eviction) error {
 	if p.Terminating {
 		return nil
 	}
-	s.oracle.checkEviction(&p, e.For)
+	s.oracle.checkEviction(&p, e)
+
+	// If the successor is ready before the budgets' controller runs, that has nothing to write.
+	isUnwritten := e.Reason == loop.Drained && s.rng.Intn(2) == 0
 
 	var charged []string
 	for _, b := range inKeyOrder(s.budgets) {
-		if covers(b, &p) && b.Allowed > 0 {
+		if covers(b, &p) && b.Allowed > 0 && !isUnwritten {
 			charged = append(charged, b.Key())
 			s.changeAllowance(b.Key(), -1, p.Name)
 		}
@@ -417,6 +471,9 @@ func (s *simulation) evict(e loop.Eviction) error {
 	// A pod with a claim or a gang is replaced once it is gone, as in a StatefulSet. Others are replaced immediately.
 	successor := p
 	successor.Name, successor.Node, successor.Share.Device = s.newName(p.Labels["app"]), "", 0
+	if isUnwritten {
+		s.unwrittenFor = append(s.unwrittenFor, successor.Key())
+	}
 	isStateful := len(p.Claims) > 0 || p.Gang != ""
 	replace := func() {
 		if s.hasSuccessor {

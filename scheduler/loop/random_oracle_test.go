@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/scheduler"
+	"github.com/clusterparts/clusterparts/scheduler/loop"
 )
 
 const (
@@ -23,6 +24,7 @@ const (
 //  5. Where claims are watched, no pod is bound without its claim. Otherwise storage is ignored.
 //  6. A pod's preferences outrank the objective, and a successor keeps the spread without its predecessor if it can.
 //  7. An unknown outcome and a late watch overcommit no node and no budget, and strand no pod that has room.
+//  8. A drain keeps to the budgets, and waits for none that allows an eviction.
 //
 // The oracle learns the loop's decisions from State.Pod, and judges them by the model.
 type promiseOracle struct {
@@ -346,8 +348,12 @@ func (o *promiseOracle) checkBinding(p *scheduler.Pod) {
 }
 
 // checkEviction is called before an eviction is stored.
-func (o *promiseOracle) checkEviction(victim *scheduler.Pod, preemptor scheduler.PodRef) {
-	if o.s.preempt == scheduler.PreemptWithinBudget && o.s.exceedsBudget(victim) {
+func (o *promiseOracle) checkEviction(victim *scheduler.Pod, e loop.Eviction) {
+	preemptor := e.For
+
+	// With PreemptLower, a victim beyond the budget may overtake a drained pod that was within it.
+	keepsBudget := o.s.preempt == scheduler.PreemptWithinBudget || o.s.preempt == "" && e.Reason == loop.Drained
+	if keepsBudget && o.s.exceedsBudget(victim) {
 		o.s.failf("promise 4: the eviction of %s exceeds a budget", victim.Key())
 	}
 
@@ -437,7 +443,11 @@ func (o *promiseOracle) isHeldUpByDoubt() bool {
 			o.s.failf("promise 7: %s holds room on %s, and is not bound", p.Key(), p.Node)
 		}
 	}
-	return len(o.last.placed) > 0 || o.s.hasLostEviction && !o.s.awaitsPods && len(o.s.budgets) > 0
+
+	// A budget that is not written stays charged until the drained pod is replaced.
+	isMissing := func(key string) bool { return o.s.pods[key] == nil || !isRunning(o.s.pods[key]) }
+	return slices.ContainsFunc(o.s.unwrittenFor, isMissing) ||
+		len(o.last.placed) > 0 || o.s.hasLostEviction && !o.s.awaitsPods && len(o.s.budgets) > 0
 }
 
 // checkNobodyWaits does not rely on Plan, which may overlook a node or a victim.
@@ -468,6 +478,9 @@ func (o *promiseOracle) checkNobodyWaits() {
 	for _, p := range s.pods {
 		if _, exists := s.nodes[p.Node]; p.Node != "" && !exists {
 			s.failf("%s is still on %s, which is gone", p.Key(), p.Node)
+		}
+		if isRunning(p) && slices.Contains(s.nodes[p.Node].Taints, drainTaint) && !s.exceedsBudget(p) {
+			s.failf("promise 8: %s stays on %s, although its budgets let it go", p.Key(), p.Node)
 		}
 	}
 }

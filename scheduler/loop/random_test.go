@@ -37,6 +37,26 @@ func TestRandomChangesWithUnknownOutcomes(t *testing.T) {
 	})
 }
 
+// TestRandomChangesBehindLateWatches also reuses the names of pods, drains nodes, and holds back the watches of
+// storage. A watch that starts has all that is stored.
+func TestRandomChangesBehindLateWatches(t *testing.T) {
+	playSeeds(t, 1500, func(g *generator) {
+		g.isUnsure, g.hasCurrentSnapshots, g.awaitsPods = true, true, g.rng.Intn(4) == 0
+		g.has["late watches"], g.has["selectors"] = true, false // the model knows only one kind of toleration
+		switch g.rng.Intn(4) {
+		case 0:
+			g.has["reuse"] = true
+		case 1:
+			g.has["time-outs"] = true
+		case 2:
+			g.has["late storage"], g.has["volumes"] = true, true
+		default:
+			g.has["drains"], g.has["budgets"], g.has["nodes"], g.hasSuccessor = true, true, false, true
+			g.has["gangs"], g.has["within"] = false, false // a budget that rises wakes no incomplete gang
+		}
+	})
+}
+
 func playSeeds(t *testing.T, seeds int, configure func(*generator)) {
 	scale.Gate(t)
 
@@ -87,7 +107,7 @@ func newGenerator(t *testing.T, seed int64) *generator {
 			claims: map[string]scheduler.Claim{}, volumes: map[string]scheduler.Volume{}, hasStorage: rng.Intn(8) > 0,
 		},
 		t: t, rng: rng, stopLoop: func() {}, hangs: map[string]bool{}, called: make(chan struct{}, 1),
-		doubted:  map[string]string{},
+		doubted: map[string]string{}, timesOutTill: map[string]time.Time{},
 		preempt:  pickOne(rng, scheduler.PreemptLower, scheduler.PreemptWithinBudget),
 		isAtomic: rng.Intn(2) == 0, hasSuccessor: rng.Intn(2) == 0, recovers: rng.Intn(2) == 0,
 	}
@@ -193,6 +213,10 @@ func (g *generator) change() {
 	add("outages", g.failEvictions, g.abandonPreemption, g.failBindings)
 	add("nodes", g.changeNode, g.changeNode)
 	add("replaces", g.replacePod)
+	add("reuse", g.reusePod, g.reusePod, g.reusePod)
+	add("time-outs", g.timeOutBindings, g.timeOutBindings, g.timeOutBindings)
+	add("late storage", g.abandonVolume, g.abandonVolume, g.abandonVolume)
+	add("drains", g.drainNode, g.drainNode, g.drainNode)
 	if g.uses("late watches") {
 		g.lateTill = time.Now().Add(pickOne(g.rng, 500*time.Millisecond, 12*time.Second, 2*time.Minute))
 		g.notef("the watches are late until %s", g.lateTill.UTC().Format(time.TimeOnly))
@@ -538,4 +562,75 @@ func (g *generator) failBindings() {
 	g.announce("half of the bindings fail for 5s")
 	g.bindFailsTill = time.Now().Add(5 * time.Second)
 	g.submitAny()
+}
+
+// submitBehindLateWatch lets the loop see new pods, and nothing after them for two minutes. It returns those pods.
+func (g *generator) submitBehindLateWatch() []*scheduler.Pod {
+	before := maps.Clone(g.pods)
+	g.submit(pickOne(g.rng, generatedApps...), 0, 1)
+	g.catchUp()
+	g.lateTill = time.Now().Add(2 * time.Minute)
+	g.notef("the watches are late for two minutes")
+	return g.podsWhere(func(p *scheduler.Pod) bool { return before[p.Key()] == nil })
+}
+
+// reusePod unbinds a pod whose binding the loop has not seen, or creates it again. A repeated call then binds it.
+func (g *generator) reusePod() {
+	g.removePod()
+	for _, p := range g.submitBehindLateWatch() {
+		g.announce("%s is pending again", p.Key())
+		if g.rng.Intn(2) == 0 {
+			g.deletePod(p.Key())
+		}
+		g.submitAny()
+		g.putPod(*p)
+	}
+	g.runFor(15 * time.Second)
+}
+
+// timeOutBindings keeps a pod in doubt until a preemptor wants its room.
+func (g *generator) timeOutBindings() {
+	g.removePod()
+	for _, p := range g.submitBehindLateWatch() {
+		g.notef("the bindings of %s time out for a minute", p.Key())
+		g.timesOutTill[p.Key()] = time.Now().Add(time.Minute)
+	}
+
+	// The preemptor was created before the watch became late.
+	vip := scheduler.Pod{Namespace: "x", Name: g.newName("vip"), Priority: 9, Labels: clusterparts.Labels{"app": "vip"}}
+	vip.Requests = scheduler.Resources{"cpu": g.nodeSize}
+	g.announce("%s is submitted", vip.Key())
+	g.pods[vip.Key()] = &vip
+	g.watched.pods.Put(vip.Key(), vip, 0)
+	g.afterWrite()
+	g.runFor(time.Minute)
+}
+
+// abandonVolume deletes a pod whose volume the loop has not seen bound, and submits another one that needs a volume.
+func (g *generator) abandonVolume() {
+	g.addVolume()
+	g.storageLateTill = time.Now().Add(pickOne(g.rng, 12*time.Second, 40*time.Second))
+	for range 2 {
+		p := scheduler.Pod{Namespace: "x", Name: g.newName("s"), Labels: clusterparts.Labels{"app": "s"}}
+		p.Requests, p.Claims = scheduler.Resources{"cpu": 1}, []string{"disk-" + p.Name}
+		g.addClaim(&p)
+		g.announce("%s is submitted", p.Key())
+		g.putPod(p)
+
+		g.runFor(pickOne(g.rng, 0, 15*time.Second))
+		if g.pods[p.Key()] != nil {
+			g.deletePod(p.Key())
+		}
+		g.runFor(15 * time.Second)
+	}
+}
+
+// drainNode adds a node for the pods of the drained one.
+func (g *generator) drainNode() {
+	n := pickOne(g.rng, inKeyOrder(g.nodes)...)
+	g.putNode(g.newNode(g.newName("spare"), g.serial))
+	g.putBudget("all", 1)
+
+	n.Unschedulable, n.Taints = true, []scheduler.Taint{drainTaint}
+	g.putNode(n)
 }

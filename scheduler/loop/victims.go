@@ -69,12 +69,17 @@ func (l *loop) setVictim(ref, preemptor scheduler.PodRef, gang *gangEviction) {
 	l.victims[ref] = victim{preemptor, &planned, gang}
 }
 
-// noteDeparture records that the watch has shown a pod leave its node. The caller holds mu.
-func (l *loop) noteDeparture(ref scheduler.PodRef) {
-	l.confirmDisruption(ref)
-	if gang := l.victims[ref].gang; gang != nil {
+// noteDeparture records that the watch has shown a pod leave its node, or only finish. The caller holds mu.
+func (l *loop) noteDeparture(ref scheduler.PodRef, mayBeEvicted bool) {
+	if d := l.disruptions[ref]; d != nil {
+		delete(l.disruptions, ref)
+		d.isCalling, d.isStored, d.hasLeft = false, true, true
+		l.settleDisruption(d)
+	}
+	if gang := l.victims[ref].gang; gang != nil && mayBeEvicted {
 		gang.hasBegun = true
 	}
+	delete(l.victims, ref)
 }
 
 // isNeedlessVictim reports whether something has changed for which a victim was chosen. Evict may refuse for hours, as
@@ -95,8 +100,7 @@ func (l *loop) isNeedlessVictim(ref scheduler.PodRef) bool {
 
 // chargeVictims reports whether the budgets that have been set since the plan allow these evictions too.
 func (l *loop) chargeVictims(refs ...scheduler.PodRef) bool {
-	return l.cfg.Budgets == nil ||
-		!slices.ContainsFunc(refs, func(ref scheduler.PodRef) bool { return !l.state.ChargeVictim(ref) })
+	return !slices.ContainsFunc(refs, func(ref scheduler.PodRef) bool { return !l.state.ChargeVictim(ref) })
 }
 
 // preemptorNeeds reports whether a victim's preemptor still asks for the same room on the same node. A spread counts no
@@ -160,11 +164,10 @@ func (l *loop) staysIncomplete(gang *gangEviction) bool {
 	isPreempted := func(ref scheduler.PodRef) bool { return l.victims[ref].reason() == Preempted }
 	trial := l.forkSparing(slices.DeleteFunc(slices.Clone(gang.members), isPreempted)...)
 	plan := trial.Plan([]scheduler.PodRef{gang.unfit}, l.planOptions(time.Now()))
-	if !slices.ContainsFunc(plan.Evict, func(e scheduler.Eviction) bool { return e.For == scheduler.PodRef{} }) {
-		return false
+	if slices.ContainsFunc(plan.Evict, func(e scheduler.Eviction) bool { return e.For == scheduler.PodRef{} }) {
+		gang.unfitAt = l.disturbances
 	}
-	gang.unfitAt = l.disturbances
-	return true
+	return gang.unfitAt == l.disturbances
 }
 
 // reconsiderVictim spares a needless victim whose eviction has failed. The caller holds mu.
@@ -209,23 +212,18 @@ func (l *loop) findDependent(ref scheduler.PodRef) (_ scheduler.PodRef, found bo
 	return scheduler.PodRef{}, false
 }
 
-func waitsForNode(p *scheduler.Pod) bool { return p.Node == "" && !p.Finished && !p.Terminating }
-
 // spareVictim gives up the eviction of a victim. The caller holds mu.
 func (l *loop) spareVictim(ref scheduler.PodRef) {
 	pod, _ := l.state.Pod(ref)
 	pod.Terminating = false
-	if l.state.SetPod(pod) != nil { // not expected: the pod comes from this State
-		return
-	}
+	_ = l.state.SetPod(pod) // this value comes from the State, and is accepted
 
-	preemptorRef := l.victims[ref].preemptor
+	preemptor, found := l.state.Pod(l.victims[ref].preemptor)
 	delete(l.victims, ref)
 	l.settleDisruption(l.disruptions[ref])
 	l.reviewNode(pod.Node) // a taint applies to it again
 	l.reviewDrains()
-	l.queue.Event(l.state.Changed())
-	if preemptor, found := l.state.Pod(preemptorRef); found && waitsForNode(&preemptor) { // it needs another victim
-		l.queue.Add(preemptorRef, preemptor.Priority, true)
+	if found && preemptor.Pending() { // it needs another victim
+		l.queue.Add(preemptor.Ref(), preemptor.Priority, true)
 	}
 }
