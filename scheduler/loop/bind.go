@@ -97,7 +97,8 @@ func (l *loop) takeBatch(now time.Time) (batch []scheduler.PodRef) {
 		}
 
 		// The other members may yet fail, and leave this one bound alone.
-		if gang := gangOf(l.seen[ref]); gang != "" && l.assumed[ref] == nil && unsettled()[gang] {
+		gang := gangOf(l.seen[ref])
+		if gang != "" && l.cfg.CommitBindings != nil && l.assumed[ref] == nil && unsettled()[gang] {
 			l.queue.Retry(ref, now)
 			if l.heldMembers[gang] == nil {
 				l.heldMembers[gang] = map[scheduler.PodRef]bool{}
@@ -126,10 +127,8 @@ func (l *loop) resumeMembers(gang string) {
 // never will if the member was made pending again at once, since a watch may skip a value.
 func (l *loop) listUnsettledGangs() map[string]bool {
 	gangs := map[string]bool{}
-	if l.cfg.CommitBindings != nil {
-		for _, a := range l.assumed {
-			gangs[gangOf(a.planned)] = true
-		}
+	for _, a := range l.assumed {
+		gangs[gangOf(a.planned)] = true
 	}
 	return gangs
 }

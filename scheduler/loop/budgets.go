@@ -61,7 +61,7 @@ func (l *loop) onBudgetSet(b scheduler.Budget) error {
 	listed := before - len(account.charges)
 	account.falls += max(int(account.observed.Allowed-b.Allowed)-listed, 0)
 
-	b.Disrupted = slices.Clone(b.Disrupted)
+	b.Disrupted = slices.Clip(slices.Clone(b.Disrupted))
 	account.observed = b
 	for _, c := range account.charges {
 		c.isUpdated = true
@@ -101,10 +101,9 @@ func (l *loop) settleBudget(key string) {
 	account.charges = slices.DeleteFunc(account.charges, func(c *charge) bool { return l.endCharge(account, c) })
 	var calling, failed []scheduler.PodRef
 	left := account.observed
-	left.Disrupted = slices.Clip(left.Disrupted)
 	calls := 0
 	for _, c := range account.charges {
-		if c.isCalling && !c.isStored {
+		if c.isCalling && c.isUpdated && !c.isStored {
 			calls++
 		}
 		switch {

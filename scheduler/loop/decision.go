@@ -131,8 +131,11 @@ func (e Eviction) checkLocked() error {
 		return outdatedError("the reason to evict pod", e.Pod.String())
 	}
 	if d := e.attempt.disruption; d != nil && !d.isStored {
-		for _, c := range d.charges {
-			c.isUpdated = false // the values so far are older than this call's write
+		for key, c := range d.charges {
+			if c.isUpdated { // but by values that are older than this call's write, so their fall is not its own
+				c.isUpdated = false
+				l.settleBudget(key)
+			}
 		}
 	}
 	return nil

@@ -92,7 +92,7 @@ func (l *loop) listEvictions(node string, now time.Time) (all []Eviction) {
 			all = append(all, Eviction{Pod: ref, Node: node, Reason: NodeLost, at: at})
 		}
 		if v, isVictim := l.victims[ref]; isVictim {
-			all = append(all, Eviction{Pod: ref, Node: node, Reason: v.reason(), at: now})
+			all = append(all, Eviction{Pod: ref, Node: node, For: v.preemptor, Reason: v.reason(), at: now})
 		}
 	}
 	return append(all, l.listTaintEvictions(node, now)...)
@@ -162,7 +162,6 @@ func (l *loop) beginEviction(e Eviction) {
 		attempt.gang.calls++
 	}
 
-	e.For = l.victims[e.Pod].preemptor
 	e.Why, e.loop, e.attempt = e.explain(), l, attempt
 	if attempt.repeats == 1 { // later repetitions would flood the log
 		l.cfg.Logger.Warn("eviction not confirmed", "pod", e.Pod.String(), "node", e.Node, "reason", e.Reason)

@@ -224,3 +224,30 @@ func TestDrainGoesOnWithAnUnchangedBudget(t *testing.T) {
 		})
 	}
 }
+
+// The budget comes to allow one eviction while the first one is under way, and does not show that one.
+func TestBudgetThatChangesDuringACallStaysCharged(t *testing.T) {
+	for name, prepare := range map[string]func(*gangCluster){
+		"it is new": func(c *gangCluster) { c.budgets.Delete("d/b", 0) },
+		"it falls":  func(*gangCluster) {},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			c := newBudgetCluster()
+			prepare(c)
+			c.preempt()
+			c.run(t, func(e Eviction) error {
+				time.Sleep(2 * time.Second)
+				return e.Check()
+			}, func() {
+				c.allow(1)
+				advanceTime(time.Second)
+				c.allow(1)
+				c.put(scheduler.Pod{Name: "second", Priority: 9}, 4)
+				advanceTime(5 * time.Second)
+				if got := c.evicted(); len(got) != 1 {
+					t.Errorf("%s: evicted %q, want one pod", name, got)
+				}
+			})
+		})
+	}
+}

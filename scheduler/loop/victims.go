@@ -85,10 +85,10 @@ func (l *loop) noteDeparture(ref scheduler.PodRef, mayBeEvicted bool) {
 // isNeedlessVictim reports whether something has changed for which a victim was chosen. Evict may refuse for hours, as
 // for a disruption budget. The caller holds mu.
 func (l *loop) isNeedlessVictim(ref scheduler.PodRef) bool {
-	pod, found := l.state.Pod(ref)
+	pod, _ := l.state.Pod(ref)
 	v, isVictim := l.victims[ref]
 	switch {
-	case !found || !isVictim:
+	case !isVictim:
 		return false
 	case v.gang != nil:
 		// The members go together or not at all, so once one is gone the rest follow.
