@@ -161,10 +161,11 @@ func TestGangWithMutualAffinitiesStarts(t *testing.T) {
 				runLoop(t, cfg, func() {
 					for name, partner := range map[string]string{"a": "b", "b": "a"} {
 						selector, _ := clusterparts.ParseSelector("role=" + partner)
+						near := scheduler.PodTerm{Selector: selector, TopologyKey: clusterparts.LabelHostname}
 						c.pods.Put("d/"+name, scheduler.Pod{
 							Namespace: "d", Name: name, Gang: "g", Labels: clusterparts.Labels{"role": name},
 							Requests:    scheduler.Resources{"cpu": 1},
-							PodAffinity: []scheduler.PodTerm{{Selector: selector, TopologyKey: clusterparts.LabelHostname}},
+							PodAffinity: []scheduler.PodTerm{near},
 						}, 0)
 						advanceTime(time.Minute)
 					}
