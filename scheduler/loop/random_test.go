@@ -482,6 +482,13 @@ func (g *generator) removePod() {
 	} else {
 		g.deletePod(p.Key())
 	}
+
+	// The budgets' controller notices. After a lost call of Evict, the loop takes this for its eviction.
+	for _, b := range inKeyOrder(g.budgets) {
+		if g.hasCurrentSnapshots && covers(b, p) {
+			g.changeAllowance(b.Key(), 0)
+		}
+	}
 }
 
 func (g *generator) removeStuckPods() {
