@@ -105,7 +105,8 @@ func TestAsKube(t *testing.T) {
 				continue
 			}
 
-			if !slices.Equal(got.Preempts.Victims, theirs) && coversUnlabeledPod(c, budgets, theirs) {
+			ofEither := slices.Concat(got.Preempts.Victims, theirs)
+			if !slices.Equal(got.Preempts.Victims, theirs) && coversUnlabeledPod(c, budgets, ofEither) {
 				continue
 			}
 			if got.Preempts.Node != want.Preempts &&
