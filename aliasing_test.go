@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	cp "github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/internal/aliastest"
+	"github.com/clusterparts/clusterparts/internal/testing/aliastest"
 )
 
 func TestSelectorKeepsNoArgument(t *testing.T) {

@@ -7,8 +7,8 @@ import (
 	"testing"
 
 	cp "github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/testing/watchtest"
 	"github.com/clusterparts/clusterparts/internal/watch"
-	"github.com/clusterparts/clusterparts/internal/watchtest"
 )
 
 var errDone = errors.New("done")

@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	cp "github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 )
 
 // parseEndpoint makes an endpoint from a line: "1 ready n1 @n1 #z1": last byte of the address, state, node, hints.

@@ -13,7 +13,7 @@ import (
 	"time"
 
 	cp "github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/internal/watchtest"
+	"github.com/clusterparts/clusterparts/internal/testing/watchtest"
 )
 
 // scriptedWatch is a watch that sends these events and then waits for ctx, or ends in err.

@@ -11,7 +11,7 @@ import (
 	"testing"
 
 	cp "github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 )
 
 func TestParseSelector(t *testing.T) {

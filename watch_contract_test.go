@@ -8,8 +8,8 @@ import (
 	"testing"
 
 	cp "github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/internal/leak"
-	"github.com/clusterparts/clusterparts/internal/watchtest"
+	"github.com/clusterparts/clusterparts/internal/testing/leak"
+	"github.com/clusterparts/clusterparts/internal/testing/watchtest"
 )
 
 func TestMain(m *testing.M) { leak.Main(m) }

@@ -12,9 +12,9 @@ import (
 	"time"
 
 	cp "github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/watchtest"
 	"github.com/clusterparts/clusterparts/internal/watch"
-	"github.com/clusterparts/clusterparts/internal/watchtest"
 )
 
 // Scenarios in which a simpler design of watches would lose state, leak or hang.

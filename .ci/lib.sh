@@ -4,7 +4,7 @@ shopt -s inherit_errexit
 . .ci/modules.sh
 . .ci/verdicts.sh
 export CI=${CI:-true}
-export CLUSTERPARTS_STRICT=1 # a test fails if it lacks a program or a right; see internal/need
+export CLUSTERPARTS_STRICT=1 # a test fails if it lacks a program or a right; see internal/testing/need
 export PATH=$PATH:$(go env GOPATH)/bin
 # -trimpath lets all checkouts share the build cache. go test need not vet, since the gate has a step for that.
 export GOFLAGS='-buildvcs=false -trimpath -vet=off'

@@ -56,7 +56,7 @@ func defineFleetFlags() func(quick bool) fleetSettings {
 		"in fleet-admitted, divide workers and pods by this number (default 1, with -quick 10 but for the rows of memory)")
 	churn := flag.Duration("fleet-churn", 0, "in fleet-admitted, how long pods come and go (default 5m, with -quick 30s)")
 
-	flags := flag.String("fleet-flags", "", "more `flags` for cluster/internal/benchfleet, such as '-limit 10m'")
+	flags := flag.String("fleet-flags", "", "more `flags` for cluster/internal/testing/benchfleet, such as '-limit 10m'")
 	profiles := flag.String("fleet-profiles", "",
 		"keep the logs and the CPU and heap profiles of servers and workers in this `directory`")
 	return func(quick bool) fleetSettings {

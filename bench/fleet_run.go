@@ -89,7 +89,7 @@ func (r *fleetRun) takeSteps(ctx context.Context) error {
 		return fmt.Errorf("%w: it needs Linux", errUnjudged)
 	}
 
-	program, err := buildProgram(ctx, "../cluster/internal/benchfleet")
+	program, err := buildProgram(ctx, "../cluster/internal/testing/benchfleet")
 	if err != nil {
 		return err
 	}

@@ -27,7 +27,7 @@ func runOurAdmittedFleet(ctx context.Context, c *admittedCluster) (fleetFigures,
 		return nil, err
 	}
 
-	workers, err := buildProgram(ctx, "../cluster/internal/benchfleet")
+	workers, err := buildProgram(ctx, "../cluster/internal/testing/benchfleet")
 	if err != nil {
 		return nil, err
 	}

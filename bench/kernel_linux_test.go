@@ -4,7 +4,7 @@ import (
 	"errors"
 	"testing"
 
-	"github.com/clusterparts/clusterparts/internal/nstest"
+	"github.com/clusterparts/clusterparts/internal/testing/nstest"
 )
 
 // Each contender's data plane forwards and denies connections, which the measurements verify themselves, and yields a

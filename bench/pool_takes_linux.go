@@ -20,7 +20,7 @@ func measureOurTakes(maxPods int) measureFunc {
 			return 0, err
 		}
 
-		workers, err := buildProgram(ctx, "../cluster/internal/benchfleet")
+		workers, err := buildProgram(ctx, "../cluster/internal/testing/benchfleet")
 		if err != nil {
 			return 0, err
 		}

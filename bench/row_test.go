@@ -11,7 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/clusterparts/clusterparts/internal/nstest"
+	"github.com/clusterparts/clusterparts/internal/testing/nstest"
 )
 
 func TestMain(m *testing.M) { nstest.Main(m) }

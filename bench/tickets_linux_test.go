@@ -10,7 +10,7 @@ import (
 
 	corev1 "k8s.io/api/core/v1"
 
-	"github.com/clusterparts/clusterparts/internal/ticketstest"
+	"github.com/clusterparts/clusterparts/internal/testing/ticketstest"
 )
 
 var runsTickets = flag.Bool("tickets", false, "run the trials of examples/tickets, which take minutes")

@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"github.com/clusterparts/clusterparts/internal/imagefile"
-	"github.com/clusterparts/clusterparts/internal/need"
+	"github.com/clusterparts/clusterparts/internal/testing/need"
 )
 
 var builtOrchestrator = flag.String("orchestrator", "", "the absolute path of a built orchestrator (default: build it)")

@@ -12,7 +12,7 @@ import (
 
 	corev1 "k8s.io/api/core/v1"
 
-	"github.com/clusterparts/clusterparts/internal/ticketstest"
+	"github.com/clusterparts/clusterparts/internal/testing/ticketstest"
 )
 
 const (

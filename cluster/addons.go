@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/cluster/internal/addonhost"
+	"github.com/clusterparts/clusterparts/cluster/internal/control/addonhost"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/runner/process"
 	"github.com/clusterparts/clusterparts/cluster/workload"

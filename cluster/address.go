@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/conditions"
+	"github.com/clusterparts/clusterparts/cluster/internal/rows/conditions"
 	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/membership"
 )

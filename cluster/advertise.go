@@ -9,8 +9,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/peer"
-	"github.com/clusterparts/clusterparts/cluster/internal/storeoffer"
+	"github.com/clusterparts/clusterparts/cluster/internal/base/storeoffer"
+	"github.com/clusterparts/clusterparts/cluster/internal/wire/peer"
 	"github.com/clusterparts/clusterparts/internal/chans"
 )
 

@@ -6,7 +6,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/worker/feed"
+	"github.com/clusterparts/clusterparts/cluster/internal/control/worker/feed"
 	"github.com/clusterparts/clusterparts/internal/watch"
 	"github.com/clusterparts/clusterparts/raftstore"
 )

@@ -5,8 +5,8 @@ import (
 	"encoding/json"
 	"fmt"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/clientapi"
-	"github.com/clusterparts/clusterparts/cluster/internal/peer"
+	"github.com/clusterparts/clusterparts/cluster/internal/wire/clientapi"
+	"github.com/clusterparts/clusterparts/cluster/internal/wire/peer"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 

@@ -7,9 +7,9 @@ import (
 	"strings"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/cluster/internal/poddir"
-	"github.com/clusterparts/clusterparts/cluster/internal/podfiles"
-	"github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/cluster/internal/base/schema"
+	"github.com/clusterparts/clusterparts/cluster/internal/pod/poddir"
+	"github.com/clusterparts/clusterparts/cluster/internal/pod/podfiles"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/raftstore"
 )

@@ -10,12 +10,12 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/cluster/internal/credentials"
-	"github.com/clusterparts/clusterparts/cluster/internal/keyring"
-	"github.com/clusterparts/clusterparts/cluster/internal/peer"
-	"github.com/clusterparts/clusterparts/cluster/internal/schema"
-	"github.com/clusterparts/clusterparts/cluster/internal/timing"
-	"github.com/clusterparts/clusterparts/cluster/internal/trust"
+	"github.com/clusterparts/clusterparts/cluster/internal/base/keyring"
+	"github.com/clusterparts/clusterparts/cluster/internal/base/schema"
+	"github.com/clusterparts/clusterparts/cluster/internal/base/timing"
+	"github.com/clusterparts/clusterparts/cluster/internal/base/trust"
+	"github.com/clusterparts/clusterparts/cluster/internal/wire/credentials"
+	"github.com/clusterparts/clusterparts/cluster/internal/wire/peer"
 	"github.com/clusterparts/clusterparts/internal/platform"
 	"github.com/clusterparts/clusterparts/raftstore"
 )

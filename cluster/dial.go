@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"net"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/peer"
+	"github.com/clusterparts/clusterparts/cluster/internal/wire/peer"
 )
 
 // addonRequest is the request between nodes behind DialAddon. Its argument is the addon's name.

@@ -6,7 +6,7 @@ import (
 	"io/fs"
 	"os"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/credentials"
+	"github.com/clusterparts/clusterparts/cluster/internal/wire/credentials"
 	"github.com/clusterparts/clusterparts/cluster/state"
 )
 

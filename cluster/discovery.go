@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/cluster/internal/storeoffer"
+	"github.com/clusterparts/clusterparts/cluster/internal/base/storeoffer"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 

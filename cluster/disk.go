@@ -4,9 +4,9 @@ import (
 	"context"
 	"path/filepath"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/poddisk"
-	"github.com/clusterparts/clusterparts/cluster/internal/pressure"
-	"github.com/clusterparts/clusterparts/cluster/internal/volume"
+	"github.com/clusterparts/clusterparts/cluster/internal/pod/poddisk"
+	"github.com/clusterparts/clusterparts/cluster/internal/pod/pressure"
+	"github.com/clusterparts/clusterparts/cluster/internal/pod/volume"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/retry"
 )

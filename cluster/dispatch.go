@@ -6,9 +6,9 @@ import (
 	"net"
 	"slices"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/peer"
-	"github.com/clusterparts/clusterparts/cluster/internal/worker/dispatcher"
-	"github.com/clusterparts/clusterparts/cluster/internal/worker/workerapi"
+	"github.com/clusterparts/clusterparts/cluster/internal/control/worker/dispatcher"
+	"github.com/clusterparts/clusterparts/cluster/internal/control/worker/workerapi"
+	"github.com/clusterparts/clusterparts/cluster/internal/wire/peer"
 	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/raftstore"
 )

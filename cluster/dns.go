@@ -7,7 +7,7 @@ import (
 	"net/netip"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/cluster/internal/base/schema"
 	"github.com/clusterparts/clusterparts/dns"
 	"github.com/clusterparts/clusterparts/raftstore"
 )

@@ -5,8 +5,8 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/drain"
-	"github.com/clusterparts/clusterparts/cluster/internal/ledger"
+	"github.com/clusterparts/clusterparts/cluster/internal/control/drain"
+	"github.com/clusterparts/clusterparts/cluster/internal/control/ledger"
 	"github.com/clusterparts/clusterparts/membership"
 )
 

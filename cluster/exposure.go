@@ -9,8 +9,8 @@ import (
 	"reflect"
 	"slices"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/conditions"
-	"github.com/clusterparts/clusterparts/cluster/internal/credentials"
+	"github.com/clusterparts/clusterparts/cluster/internal/rows/conditions"
+	"github.com/clusterparts/clusterparts/cluster/internal/wire/credentials"
 	"github.com/clusterparts/clusterparts/internal/loopback"
 )
 

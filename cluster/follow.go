@@ -3,10 +3,10 @@ package cluster
 import (
 	"context"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/conditions"
-	"github.com/clusterparts/clusterparts/cluster/internal/dataplane"
-	"github.com/clusterparts/clusterparts/cluster/internal/schema"
-	"github.com/clusterparts/clusterparts/cluster/internal/view"
+	"github.com/clusterparts/clusterparts/cluster/internal/base/schema"
+	"github.com/clusterparts/clusterparts/cluster/internal/control/dataplane"
+	"github.com/clusterparts/clusterparts/cluster/internal/rows/conditions"
+	"github.com/clusterparts/clusterparts/cluster/internal/rows/view"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/table"
 )

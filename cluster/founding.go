@@ -6,7 +6,7 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/trust"
+	"github.com/clusterparts/clusterparts/cluster/internal/base/trust"
 	"github.com/clusterparts/clusterparts/internal/seedwait"
 )
 

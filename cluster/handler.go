@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"net/http"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/page"
+	"github.com/clusterparts/clusterparts/cluster/internal/control/page"
 	"github.com/clusterparts/clusterparts/promtext"
 	"github.com/clusterparts/clusterparts/service/proxy"
 )

@@ -6,7 +6,7 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/pressure"
+	"github.com/clusterparts/clusterparts/cluster/internal/pod/pressure"
 	"github.com/clusterparts/clusterparts/membership"
 	"github.com/clusterparts/clusterparts/raftstore"
 )

@@ -7,8 +7,8 @@ import (
 	"slices"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/cluster/internal/conditions"
-	"github.com/clusterparts/clusterparts/cluster/internal/duty"
+	"github.com/clusterparts/clusterparts/cluster/internal/control/duty"
+	"github.com/clusterparts/clusterparts/cluster/internal/rows/conditions"
 	"github.com/clusterparts/clusterparts/internal/chans"
 	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/netpolicy"

@@ -6,9 +6,9 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/podorigin"
-	"github.com/clusterparts/clusterparts/cluster/internal/worker/uplink"
-	"github.com/clusterparts/clusterparts/cluster/internal/worker/workerapi"
+	"github.com/clusterparts/clusterparts/cluster/internal/control/worker/uplink"
+	"github.com/clusterparts/clusterparts/cluster/internal/control/worker/workerapi"
+	"github.com/clusterparts/clusterparts/cluster/internal/rows/podorigin"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/retry"

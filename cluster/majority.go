@@ -6,8 +6,8 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/worker/uplink"
-	"github.com/clusterparts/clusterparts/cluster/internal/worker/workerapi"
+	"github.com/clusterparts/clusterparts/cluster/internal/control/worker/uplink"
+	"github.com/clusterparts/clusterparts/cluster/internal/control/worker/workerapi"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 

@@ -10,8 +10,8 @@ import (
 	"net/netip"
 	"path/filepath"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/addonhost"
-	"github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/cluster/internal/base/schema"
+	"github.com/clusterparts/clusterparts/cluster/internal/control/addonhost"
 	"github.com/clusterparts/clusterparts/cluster/nodestats"
 	"github.com/clusterparts/clusterparts/cluster/session"
 	"github.com/clusterparts/clusterparts/cluster/workload"

@@ -6,8 +6,8 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/peer"
-	"github.com/clusterparts/clusterparts/cluster/internal/podexec"
+	"github.com/clusterparts/clusterparts/cluster/internal/wire/peer"
+	"github.com/clusterparts/clusterparts/cluster/internal/wire/podexec"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 

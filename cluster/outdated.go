@@ -7,7 +7,7 @@ import (
 	"strings"
 	"sync"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/conditions"
+	"github.com/clusterparts/clusterparts/cluster/internal/rows/conditions"
 	"github.com/clusterparts/clusterparts/internal/chans"
 )
 

@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/cluster/internal/podnet"
+	"github.com/clusterparts/clusterparts/cluster/internal/pod/podnet"
 	"github.com/clusterparts/clusterparts/dns"
 	"github.com/clusterparts/clusterparts/internal/chans"
 	"github.com/clusterparts/clusterparts/internal/nft"

@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"path/filepath"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/credentials"
+	"github.com/clusterparts/clusterparts/cluster/internal/wire/credentials"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/internal/platform"
 )

@@ -5,7 +5,7 @@ import (
 	"net/netip"
 	"slices"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/ipam"
+	"github.com/clusterparts/clusterparts/cluster/internal/base/ipam"
 )
 
 // notePrefixes is called before each start of the agent. The agent keeps its first prefixes, which a worker that

@@ -6,10 +6,10 @@ import (
 	"net/netip"
 	"time"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/heartbeat"
-	"github.com/clusterparts/clusterparts/cluster/internal/schema"
-	"github.com/clusterparts/clusterparts/cluster/internal/worker/uplink"
-	"github.com/clusterparts/clusterparts/cluster/internal/worker/workerapi"
+	"github.com/clusterparts/clusterparts/cluster/internal/base/schema"
+	"github.com/clusterparts/clusterparts/cluster/internal/control/heartbeat"
+	"github.com/clusterparts/clusterparts/cluster/internal/control/worker/uplink"
+	"github.com/clusterparts/clusterparts/cluster/internal/control/worker/workerapi"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 

@@ -4,7 +4,7 @@ import (
 	"context"
 	"net"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/view"
+	"github.com/clusterparts/clusterparts/cluster/internal/rows/view"
 )
 
 // role is what a server and a worker do differently. Open chooses a *server or a *worker, and no code after that asks

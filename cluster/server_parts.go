@@ -6,7 +6,7 @@ import (
 	"net/netip"
 	"slices"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/storeoffer"
+	"github.com/clusterparts/clusterparts/cluster/internal/base/storeoffer"
 	"github.com/clusterparts/clusterparts/membership"
 	"github.com/clusterparts/clusterparts/raftstore"
 )

@@ -5,7 +5,7 @@ import (
 	"io"
 	"net"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/podstream"
+	"github.com/clusterparts/clusterparts/cluster/internal/pod/podstream"
 	"github.com/clusterparts/clusterparts/cluster/session"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"

@@ -5,8 +5,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/kernelstats"
-	"github.com/clusterparts/clusterparts/cluster/internal/summary"
+	"github.com/clusterparts/clusterparts/cluster/internal/host/kernelstats"
+	"github.com/clusterparts/clusterparts/cluster/internal/pod/summary"
 	"github.com/clusterparts/clusterparts/cluster/nodestats"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 )

@@ -6,10 +6,10 @@ import (
 	"slices"
 	"time"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/conditions"
-	"github.com/clusterparts/clusterparts/cluster/internal/survey"
-	"github.com/clusterparts/clusterparts/cluster/internal/worker/uplink"
-	"github.com/clusterparts/clusterparts/cluster/internal/worker/workerapi"
+	"github.com/clusterparts/clusterparts/cluster/internal/control/survey"
+	"github.com/clusterparts/clusterparts/cluster/internal/control/worker/uplink"
+	"github.com/clusterparts/clusterparts/cluster/internal/control/worker/workerapi"
+	"github.com/clusterparts/clusterparts/cluster/internal/rows/conditions"
 	"github.com/clusterparts/clusterparts/internal/retry"
 )
 

@@ -4,8 +4,8 @@ import (
 	"context"
 	"slices"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/suspicion"
-	"github.com/clusterparts/clusterparts/cluster/internal/view"
+	"github.com/clusterparts/clusterparts/cluster/internal/control/suspicion"
+	"github.com/clusterparts/clusterparts/cluster/internal/rows/view"
 )
 
 // avoidSuspects steers this node's traffic away from other nodes. Its own pods are within its reach, whatever the

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"sync"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/worker/workerapi"
+	"github.com/clusterparts/clusterparts/cluster/internal/control/worker/workerapi"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/internal/bootid"
 	"github.com/clusterparts/clusterparts/internal/buildversion"

@@ -4,7 +4,7 @@ import (
 	"net/netip"
 	"unicode/utf8"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/podnet"
+	"github.com/clusterparts/clusterparts/cluster/internal/pod/podnet"
 	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/internal/validation"
 )

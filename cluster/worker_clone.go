@@ -6,10 +6,10 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/conditions"
-	"github.com/clusterparts/clusterparts/cluster/internal/peer"
-	"github.com/clusterparts/clusterparts/cluster/internal/trust"
-	"github.com/clusterparts/clusterparts/cluster/internal/worker/workerapi"
+	"github.com/clusterparts/clusterparts/cluster/internal/base/trust"
+	"github.com/clusterparts/clusterparts/cluster/internal/control/worker/workerapi"
+	"github.com/clusterparts/clusterparts/cluster/internal/rows/conditions"
+	"github.com/clusterparts/clusterparts/cluster/internal/wire/peer"
 )
 
 // ErrCloned stops a worker whose key is in use on another machine, as after a disk was copied. The machine that has the

@@ -8,10 +8,10 @@ import (
 	"path/filepath"
 	"slices"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/credentials"
-	"github.com/clusterparts/clusterparts/cluster/internal/trust"
-	"github.com/clusterparts/clusterparts/cluster/internal/worker/feed"
-	"github.com/clusterparts/clusterparts/cluster/internal/worker/uplink"
+	"github.com/clusterparts/clusterparts/cluster/internal/base/trust"
+	"github.com/clusterparts/clusterparts/cluster/internal/control/worker/feed"
+	"github.com/clusterparts/clusterparts/cluster/internal/control/worker/uplink"
+	"github.com/clusterparts/clusterparts/cluster/internal/wire/credentials"
 	"github.com/clusterparts/clusterparts/internal/manifest"
 	"github.com/clusterparts/clusterparts/internal/validation"
 )

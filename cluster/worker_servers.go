@@ -9,7 +9,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/worker/uplink"
+	"github.com/clusterparts/clusterparts/cluster/internal/control/worker/uplink"
 	"github.com/clusterparts/clusterparts/internal/atomicfile"
 )
 

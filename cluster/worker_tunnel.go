@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/worker/workerapi"
+	"github.com/clusterparts/clusterparts/cluster/internal/control/worker/workerapi"
 )
 
 // A node with a Tunnel exchanges no pod's packets with a node without. So the servers tell their workers the name of

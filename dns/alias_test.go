@@ -7,8 +7,8 @@ import (
 	"testing/synctest"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/internal/aliastest"
 	"github.com/clusterparts/clusterparts/internal/memnet"
+	"github.com/clusterparts/clusterparts/internal/testing/aliastest"
 )
 
 // mutateUnshared fails if part can reach memory of an argument, and then edits the arguments in place.

@@ -14,9 +14,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/clusterparts/clusterparts/internal/need"
-	"github.com/clusterparts/clusterparts/internal/nstest"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/need"
+	"github.com/clusterparts/clusterparts/internal/testing/nstest"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 	mdns "github.com/miekg/dns"
 )
 

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/internal/dnstest"
+	"github.com/clusterparts/clusterparts/internal/testing/dnstest"
 	mdns "github.com/miekg/dns"
 )
 

@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 	mdns "github.com/miekg/dns"
 	"pgregory.net/rapid"
 )

@@ -8,7 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/clusterparts/clusterparts/internal/aliastest"
+	"github.com/clusterparts/clusterparts/internal/testing/aliastest"
 	"github.com/clusterparts/clusterparts/membership"
 )
 

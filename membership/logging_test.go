@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/internal/logtest"
+	"github.com/clusterparts/clusterparts/internal/testing/logtest"
 	"github.com/clusterparts/clusterparts/membership"
 	"github.com/clusterparts/clusterparts/membership/membershiptest"
 )

@@ -9,7 +9,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/memnet"
-	"github.com/clusterparts/clusterparts/internal/watchtest"
+	"github.com/clusterparts/clusterparts/internal/testing/watchtest"
 )
 
 // TestWatchContract runs the watch conformance test on a member that is fed updates about other members.

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/clusterparts/clusterparts/internal/goldentest"
+	"github.com/clusterparts/clusterparts/internal/testing/goldentest"
 	"github.com/clusterparts/clusterparts/membership/internal/packet"
 )
 

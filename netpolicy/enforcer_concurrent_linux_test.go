@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/internal/nft"
-	"github.com/clusterparts/clusterparts/internal/nstest"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/nstest"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 )
 
 // After concurrent calls, some of them cancelled, the kernel holds exactly the last policies, the pinned pods and the

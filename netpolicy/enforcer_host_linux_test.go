@@ -8,9 +8,9 @@ import (
 	"testing"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/internal/logtest"
-	"github.com/clusterparts/clusterparts/internal/nstest"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/logtest"
+	"github.com/clusterparts/clusterparts/internal/testing/nstest"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 )
 
 func TestUnknownNode(t *testing.T) {

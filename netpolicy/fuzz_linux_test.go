@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"github.com/clusterparts/clusterparts/internal/nft"
-	"github.com/clusterparts/clusterparts/internal/nstest"
+	"github.com/clusterparts/clusterparts/internal/testing/nstest"
 )
 
 // For any manifests that decode, the kernel accepts the plan and its table then matches the plan.

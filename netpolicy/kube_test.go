@@ -12,8 +12,8 @@ import (
 	"testing"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/internal/oracletest"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/oracletest"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 )
 
 // kubePolicies is a line of what "kube policies" of bench/peers prints.

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 )
 
 // flood starts n UDP flows, waits until each is either answered or counted as limited by e, and returns how many were

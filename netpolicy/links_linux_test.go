@@ -13,9 +13,9 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/internal/aliastest"
 	"github.com/clusterparts/clusterparts/internal/nft"
-	"github.com/clusterparts/clusterparts/internal/nstest"
+	"github.com/clusterparts/clusterparts/internal/testing/aliastest"
+	"github.com/clusterparts/clusterparts/internal/testing/nstest"
 )
 
 // guideSite is a site whose pods are connected as the guides say: each by a link and a route of its own, or all by a

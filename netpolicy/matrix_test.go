@@ -11,7 +11,7 @@ import (
 	"testing"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 )
 
 // The matrix and its JSON form agree with Allowed. An iteration takes about 1 ms.

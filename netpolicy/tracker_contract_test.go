@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/internal/watchtest"
+	"github.com/clusterparts/clusterparts/internal/testing/watchtest"
 )
 
 // A Tracker meets the watch consumer contract for pods and both kinds of policy.

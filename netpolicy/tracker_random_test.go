@@ -11,7 +11,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/nft"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 	"github.com/clusterparts/clusterparts/netpolicy/internal/rules"
 )
 

@@ -5,7 +5,7 @@ import (
 	"testing"
 	"testing/synctest"
 
-	"github.com/clusterparts/clusterparts/internal/aliastest"
+	"github.com/clusterparts/clusterparts/internal/testing/aliastest"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/client"
 	"github.com/clusterparts/clusterparts/raftstore/raftstoretest"

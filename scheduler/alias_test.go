@@ -5,8 +5,8 @@ import (
 	"testing"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/internal/aliastest"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/aliastest"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 )
 
 func sampleTerms() []NodeTerm {

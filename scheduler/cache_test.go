@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 )
 
 // Each pod is planned many times, so that first the best-fit index answers and then the tree of its class. Both must

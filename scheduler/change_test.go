@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 )
 
 // Whenever the queue has nothing to try, no queued pod fits anywhere: with affinity, taints, quotas and storage, or

@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/internal/watchtest"
+	"github.com/clusterparts/clusterparts/internal/testing/watchtest"
 )
 
 func TestStateFollows(t *testing.T) {

@@ -10,7 +10,7 @@ import (
 	"testing"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 )
 
 // The plan must not depend on the order of updates, an order-preserving renaming of nodes, an additional infeasible

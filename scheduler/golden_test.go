@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/clusterparts/clusterparts/internal/goldentest"
+	"github.com/clusterparts/clusterparts/internal/testing/goldentest"
 )
 
 // A compiler that fuses a multiplication with an addition breaks this test: arm64's, or amd64's with GOAMD64=v3.

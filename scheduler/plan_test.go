@@ -10,7 +10,7 @@ import (
 	"testing"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 )
 
 // oracleReason formats a refusal as the oracle does, which does not say which pod owns an anti-affinity term.

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 )
 
 var start = time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)

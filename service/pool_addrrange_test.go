@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/internal/aliastest"
+	"github.com/clusterparts/clusterparts/internal/testing/aliastest"
 )
 
 func addrRanges(t *testing.T, texts ...string) (all []AddrRange) {

@@ -10,7 +10,7 @@ import (
 	"testing"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 )
 
 // Two pools propose addresses from one small range, and a put-if-absent store arbitrates. No address ever has two

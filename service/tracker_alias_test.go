@@ -6,8 +6,8 @@ import (
 	"testing"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/internal/aliastest"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/aliastest"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 )
 
 func sampleSlice(name, managedBy string) clusterparts.EndpointSlice {

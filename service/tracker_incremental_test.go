@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 )
 
 // The tracker keeps zone plans and counts of suspects from one change to the next. After each change, the hints must be

@@ -12,7 +12,7 @@ import (
 	"testing"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 )
 
 // trackerModel holds a tracker's input in plain maps, and derives the expected output naively.

@@ -23,7 +23,7 @@ var (
 
 	// verboseResult is a result in the output of go test -v.
 	verboseResult = regexp.MustCompile(`--- (PASS|SKIP): (\S+) \(`)
-	// strictSkip is what package internal/need prints when it fails a test.
+	// strictSkip is what package internal/testing/need prints when it fails a test.
 	strictSkip = regexp.MustCompile(`(this machine lacks .*), and CLUSTERPARTS_STRICT allows no skip`)
 	// innerGroup is a group of a pattern that holds no other group.
 	innerGroup = regexp.MustCompile(`\([^()]*\)`)

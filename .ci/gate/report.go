@@ -25,7 +25,7 @@ var (
 	logPrefix = regexp.MustCompile(`(?m)^\s+[\w.-]+\.go:\d+: `)
 	// crash begins what the runtime or the race detector has to say.
 	crash = regexp.MustCompile(`^(panic: |fatal error: |SIG[A-Z]+: |WARNING: DATA RACE)|ThreadSanitizer`)
-	// lacksTool matches the skip of a test that has looked for a program or a right without package internal/need.
+	// lacksTool matches the skip of a test that has looked for a program or a right without package need.
 	lacksTool = regexp.MustCompile(`(?i)executable file not found|\bexec: .*no such file|\b(not |un)installed|\binstall \w|no (network|mount) namespace can be made`)
 )
 
@@ -141,7 +141,7 @@ func summarize(out io.Writer, resultsFiles []string, inCI bool) error {
 			case e.Action == "skip":
 				skips[test] = e.Output
 				if inCI && lacksTool.MatchString(e.Output) {
-					errs = append(errs, fmt.Errorf("%s must ask package internal/need: %s", test, e.Output))
+					errs = append(errs, fmt.Errorf("%s must ask package internal/testing/need: %s", test, e.Output))
 				}
 			case e.Action == "fail" || e.Output != "":
 				failures = append(failures, "failed "+test+"\n"+e.Output)

@@ -4,5 +4,5 @@ define pools 'pools with changing leaders and lost answers, 1,000 seeds' pool_se
 define keeping 'pools that keep and save files, with changing leaders and silent nodes, 1,000 seeds' pool_seeds KeepFiles
 
 pool_seeds() {
-	CLUSTERPARTS_SCALE=${CLUSTERPARTS_SCALE:-20} test_package cluster/internal/scenarios -run "TestPools$1" -timeout=55m
+	CLUSTERPARTS_SCALE=${CLUSTERPARTS_SCALE:-20} test_package cluster/internal/testing/scenarios -run "TestPools$1" -timeout=55m
 }

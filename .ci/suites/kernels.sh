@@ -1,7 +1,7 @@
 # Other kernels, systemd and reboots, in QEMU.
 define network 'the kernel tests on Linux 5.10' .ci/old-kernel
 define cgroups 'cgroups on Linux 5.10' cgroups_on_old_kernel
-define volumes 'a mounted volume grows, on Linux 5.10' env RUN=GrowsWhileItIsMounted .ci/old-kernel cluster/internal/volume
+define volumes 'a mounted volume grows, on Linux 5.10' env RUN=GrowsWhileItIsMounted .ci/old-kernel cluster/internal/pod/volume
 define wireguard "the kernel's WireGuard, on Linux 5.10" wireguard_on_old_kernel
 define systemd 'limits and restarts under systemd' .ci/systemd
 define sandbox 'a sandbox keeps its file through each event, under systemd with cgroup v2, in QEMU' sandbox_under_systemd

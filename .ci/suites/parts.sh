@@ -8,7 +8,7 @@ define sequences 'each sequence of up to three stops, kills, starts and outages 
 define threads 'short-lived clusters on real threads, with pauses in one region of the store after the other' real_threads
 define shards-processes 'examples/shards counts right through a rolling update and a stop of all' shards_trial
 define arena 'freed memory cannot be read' guarded_memory
-define ordinary-user 'kernel tests without root' ordinary_user internal/netns internal/nstest service/announce service/proxy netpolicy
+define ordinary-user 'kernel tests without root' ordinary_user internal/netns internal/testing/nstest service/announce service/proxy netpolicy
 define gateway-user "the Gateway API's suite without root" gateway_suite_as_ordinary_user
 
 quorum_seeds() {

@@ -87,7 +87,7 @@ mixed_cluster() {
 	local system
 	for system in amd64 386 arm64 arm wine; do
 		use_system $system
-		with_more_memory .ci/on $system test -c -o "$scratch/builds/$system.exe" ./internal/platformtest
+		with_more_memory .ci/on $system test -c -o "$scratch/builds/$system.exe" ./internal/testing/platformtest
 	done
 
 	platform_test TestAllBuildsFormOneCluster -builds "$scratch/builds"
@@ -97,4 +97,4 @@ mixed_cluster() {
 small_device() { TMPDIR=/var/tmp platform_test TestReplicasFitASmallDevice -device; }
 
 # platform_test NAME FLAG...: with its output, which has the figures.
-platform_test() { verbose_tests "$1" .ci/on amd64 test -v -timeout=30m -run "$1" ./internal/platformtest "${@:2}"; }
+platform_test() { verbose_tests "$1" .ci/on amd64 test -v -timeout=30m -run "$1" ./internal/testing/platformtest "${@:2}"; }

@@ -2,10 +2,10 @@
 define runbooks "the orchestrator's demo, tutorial and runbooks" orchestrator_stories
 define server-memory "a server's memory levels off" test_package cluster/orchestrator -v -timeout=55m -run ServerMemoryLevelsOff -long
 define faults "50 random faults and maintenance commands on the orchestrator's machines, under load" soak
-define tickets-processes 'examples/tickets under kills, pauses, partitions, clock jumps and power cuts' tickets_trial internal/ticketstest UnderFaults
-define tickets-planted 'that trial finds a missing fence, a local read and a missing fsync' tickets_trial internal/ticketstest PlantedFaults
-define tickets-replacements 'all its replicas are replaced 20 times under load, rolling and blue-green' tickets_trial internal/ticketstest Replacements
-define tickets-quorum 'it survives a long reboot and an outage in a release, and is restored without a quorum' tickets_trial internal/ticketstest TestQuorum
+define tickets-processes 'examples/tickets under kills, pauses, partitions, clock jumps and power cuts' tickets_trial internal/testing/ticketstest UnderFaults
+define tickets-planted 'that trial finds a missing fence, a local read and a missing fsync' tickets_trial internal/testing/ticketstest PlantedFaults
+define tickets-replacements 'all its replicas are replaced 20 times under load, rolling and blue-green' tickets_trial internal/testing/ticketstest Replacements
+define tickets-quorum 'it survives a long reboot and an outage in a release, and is restored without a quorum' tickets_trial internal/testing/ticketstest TestQuorum
 define tickets-kubernetes 'its StatefulSet is updated, scaled and loses volumes, on Kubernetes' tickets_on Kubernetes
 define tickets-orchestrator 'the same on the orchestrator' tickets_on Orchestrator
 define quickstart 'the quickstart in each mode, again and again' repeat 20 quickstart

@@ -5,7 +5,7 @@ import (
 	"net/netip"
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
-	"github.com/clusterparts/clusterparts/cluster/internal/hints"
+	"github.com/clusterparts/clusterparts/cluster/internal/rows/hints"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 

@@ -22,7 +22,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/rbac"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/reviews"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/signing"
-	"github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/cluster/internal/base/schema"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 

@@ -6,7 +6,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/console"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/rbac"
-	"github.com/clusterparts/clusterparts/cluster/internal/page"
+	"github.com/clusterparts/clusterparts/cluster/internal/control/page"
 )
 
 func (w *wiring) wireConsole() error {

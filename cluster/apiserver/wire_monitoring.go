@@ -18,7 +18,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/nodegate"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/ratelimit"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/streams"
-	"github.com/clusterparts/clusterparts/cluster/internal/nodelink"
+	"github.com/clusterparts/clusterparts/cluster/internal/base/nodelink"
 	"github.com/clusterparts/clusterparts/internal/exposition"
 	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/raftstore"

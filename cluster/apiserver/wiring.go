@@ -25,7 +25,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/rest"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/storage"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/testmode"
-	"github.com/clusterparts/clusterparts/cluster/internal/timing"
+	"github.com/clusterparts/clusterparts/cluster/internal/base/timing"
 	"github.com/clusterparts/clusterparts/internal/chans"
 	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/raftstore"

@@ -8,8 +8,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/leader"
-	"github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/cluster/internal/base/schema"
+	"github.com/clusterparts/clusterparts/cluster/internal/control/leader"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/raftstore"
 )

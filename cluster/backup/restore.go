@@ -10,7 +10,7 @@ import (
 	"path/filepath"
 
 	"github.com/clusterparts/clusterparts/cluster"
-	"github.com/clusterparts/clusterparts/cluster/internal/keyring"
+	"github.com/clusterparts/clusterparts/cluster/internal/base/keyring"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/atomicfile"
 	"github.com/clusterparts/clusterparts/internal/platform"

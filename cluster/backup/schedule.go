@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster"
-	"github.com/clusterparts/clusterparts/cluster/internal/mountpoint"
+	"github.com/clusterparts/clusterparts/cluster/internal/host/mountpoint"
 	"github.com/clusterparts/clusterparts/internal/atomicfile"
 	"github.com/clusterparts/clusterparts/internal/platform"
 	"github.com/clusterparts/clusterparts/internal/retry"

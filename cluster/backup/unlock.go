@@ -7,9 +7,9 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/keyring"
-	"github.com/clusterparts/clusterparts/cluster/internal/schema"
-	"github.com/clusterparts/clusterparts/cluster/internal/trust"
+	"github.com/clusterparts/clusterparts/cluster/internal/base/keyring"
+	"github.com/clusterparts/clusterparts/cluster/internal/base/schema"
+	"github.com/clusterparts/clusterparts/cluster/internal/base/trust"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/raftstore"
 )

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/container/internal/keeper"
-	"github.com/clusterparts/clusterparts/cluster/internal/poddir"
+	"github.com/clusterparts/clusterparts/cluster/internal/pod/poddir"
 	"github.com/clusterparts/clusterparts/internal/retry"
 )
 

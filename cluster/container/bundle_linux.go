@@ -23,8 +23,8 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/container/device"
 	"github.com/clusterparts/clusterparts/cluster/container/image"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/keeper"
-	"github.com/clusterparts/clusterparts/cluster/internal/podevents"
-	"github.com/clusterparts/clusterparts/cluster/internal/podhost"
+	"github.com/clusterparts/clusterparts/cluster/internal/rows/podevents"
+	"github.com/clusterparts/clusterparts/cluster/internal/rows/podhost"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 )

@@ -14,11 +14,11 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/userns"
-	"github.com/clusterparts/clusterparts/cluster/internal/sessiontest"
+	"github.com/clusterparts/clusterparts/cluster/internal/testing/sessiontest"
 	"github.com/clusterparts/clusterparts/cluster/session"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 	"golang.org/x/sys/unix"
 )
 

@@ -9,7 +9,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/session"
 	"github.com/clusterparts/clusterparts/cluster/workload"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 	"golang.org/x/sys/unix"
 )
 

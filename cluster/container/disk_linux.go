@@ -9,7 +9,7 @@ import (
 	"github.com/opencontainers/runtime-spec/specs-go"
 
 	"github.com/clusterparts/clusterparts/cluster/container/internal/keeper"
-	"github.com/clusterparts/clusterparts/cluster/internal/quota"
+	"github.com/clusterparts/clusterparts/cluster/internal/host/quota"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 )
 

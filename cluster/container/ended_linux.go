@@ -12,8 +12,8 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/container/internal/keeper"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/layerfs"
-	"github.com/clusterparts/clusterparts/cluster/internal/podrun"
-	"github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/cluster/internal/base/schema"
+	"github.com/clusterparts/clusterparts/cluster/internal/pod/podrun"
 )
 
 // endedRoot is the file system of a container that has ended, and has kept its files. It is mounted at its first use.

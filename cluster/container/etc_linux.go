@@ -10,7 +10,7 @@ import (
 
 	"github.com/opencontainers/runtime-spec/specs-go"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/podhost"
+	"github.com/clusterparts/clusterparts/cluster/internal/rows/podhost"
 )
 
 const loopbackHosts = "127.0.0.1 localhost\n::1 localhost ip6-localhost ip6-loopback\n"

@@ -17,7 +17,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/container/internal/cgroup"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/keeper"
-	"github.com/clusterparts/clusterparts/cluster/internal/podpipe"
+	"github.com/clusterparts/clusterparts/cluster/internal/base/podpipe"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/opencontainers/runtime-spec/specs-go"

@@ -11,7 +11,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/container/internal/copier"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/keeper"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/userns"
-	"github.com/clusterparts/clusterparts/cluster/internal/filecall"
+	"github.com/clusterparts/clusterparts/cluster/internal/wire/filecall"
 	"github.com/opencontainers/runtime-spec/specs-go"
 )
 

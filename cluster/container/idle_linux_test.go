@@ -8,7 +8,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/session"
 	"github.com/clusterparts/clusterparts/cluster/workload"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 )
 
 const useUpMemory = "dd if=/dev/zero of=/dev/null bs=200M count=1"

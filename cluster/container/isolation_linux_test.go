@@ -18,7 +18,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/container/internal/overlay"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/userns"
 	"github.com/clusterparts/clusterparts/cluster/workload"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 	"github.com/clusterparts/clusterparts/netpolicy"
 	"golang.org/x/sys/unix"
 )

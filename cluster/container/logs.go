@@ -4,7 +4,7 @@ import (
 	"path/filepath"
 
 	"github.com/clusterparts/clusterparts/cluster"
-	"github.com/clusterparts/clusterparts/cluster/internal/crilog"
+	"github.com/clusterparts/clusterparts/cluster/internal/pod/crilog"
 )
 
 // prepareLogDir makes the directories that a shipper's pod mounts, and removes the logs of the pods that went while an

@@ -4,7 +4,7 @@ import (
 	"fmt"
 
 	"github.com/clusterparts/clusterparts/cluster/container/internal/keeper"
-	"github.com/clusterparts/clusterparts/cluster/internal/crilog"
+	"github.com/clusterparts/clusterparts/cluster/internal/pod/crilog"
 )
 
 // loggingAgent is the Agent of a node, unless a runner has wrapped it.

@@ -12,10 +12,10 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/container"
-	"github.com/clusterparts/clusterparts/cluster/internal/containerid"
+	"github.com/clusterparts/clusterparts/cluster/internal/base/containerid"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 	"golang.org/x/sys/unix"
 )
 

@@ -8,8 +8,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/mountinfo"
-	"github.com/clusterparts/clusterparts/cluster/internal/remotefs"
+	"github.com/clusterparts/clusterparts/cluster/internal/host/mountinfo"
+	"github.com/clusterparts/clusterparts/cluster/internal/host/remotefs"
 )
 
 // place names a file in the same way in every mount namespace, until the machine restarts.

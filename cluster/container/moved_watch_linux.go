@@ -11,9 +11,9 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster"
-	"github.com/clusterparts/clusterparts/cluster/internal/conditions"
-	"github.com/clusterparts/clusterparts/cluster/internal/mountinfo"
-	"github.com/clusterparts/clusterparts/cluster/internal/remotefs"
+	"github.com/clusterparts/clusterparts/cluster/internal/host/mountinfo"
+	"github.com/clusterparts/clusterparts/cluster/internal/host/remotefs"
+	"github.com/clusterparts/clusterparts/cluster/internal/rows/conditions"
 	"github.com/clusterparts/clusterparts/internal/retry"
 )
 

@@ -15,10 +15,10 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/container/internal/cgroup"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/userns"
-	"github.com/clusterparts/clusterparts/cluster/internal/pressure"
+	"github.com/clusterparts/clusterparts/cluster/internal/pod/pressure"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/retry"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 

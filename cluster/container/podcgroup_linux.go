@@ -10,7 +10,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/cgroup"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/keeper"
-	"github.com/clusterparts/clusterparts/cluster/internal/pressure"
+	"github.com/clusterparts/clusterparts/cluster/internal/pod/pressure"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/retry"

@@ -2,7 +2,7 @@ package container
 
 import (
 	"github.com/clusterparts/clusterparts/cluster/container/internal/cgroup"
-	"github.com/clusterparts/clusterparts/cluster/internal/filecall"
+	"github.com/clusterparts/clusterparts/cluster/internal/wire/filecall"
 	"github.com/clusterparts/clusterparts/cluster/session"
 )
 

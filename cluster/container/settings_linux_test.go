@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"github.com/clusterparts/clusterparts/cluster/workload"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 )
 
 // What a Dockerfile says takes effect as it does with containerd.

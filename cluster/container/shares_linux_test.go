@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"github.com/clusterparts/clusterparts/cluster/container/internal/cgroup"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 )
 
 func TestEachContainerHasItsOwnWeight(t *testing.T) {

@@ -22,7 +22,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/remote"
 	"github.com/clusterparts/clusterparts/cluster/session"
 	"github.com/clusterparts/clusterparts/cluster/workload"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 )
 
 func (m *machine) snapshot(pod, name string) string {

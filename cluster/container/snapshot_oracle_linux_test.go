@@ -17,7 +17,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/container/internal/userns"
 	"github.com/clusterparts/clusterparts/cluster/workload"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 )
 
 // The kernel is the oracle: what overlayfs shows in a container, it must show in one that runs the snapshot. Each

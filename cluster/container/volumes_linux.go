@@ -15,9 +15,9 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/container/internal/keeper"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/userns"
-	"github.com/clusterparts/clusterparts/cluster/internal/mountinfo"
-	"github.com/clusterparts/clusterparts/cluster/internal/podfiles"
-	"github.com/clusterparts/clusterparts/cluster/internal/remotefs"
+	"github.com/clusterparts/clusterparts/cluster/internal/host/mountinfo"
+	"github.com/clusterparts/clusterparts/cluster/internal/host/remotefs"
+	"github.com/clusterparts/clusterparts/cluster/internal/pod/podfiles"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/opencontainers/runtime-spec/specs-go"
 	"golang.org/x/sys/unix"

@@ -13,7 +13,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/container/registry"
 	"github.com/clusterparts/clusterparts/cluster/remote"
 	"github.com/clusterparts/clusterparts/cluster/workload"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 )
 
 func TestContainersOnAWorker(t *testing.T) {

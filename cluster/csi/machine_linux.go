@@ -11,7 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/mountinfo"
+	"github.com/clusterparts/clusterparts/cluster/internal/host/mountinfo"
 )
 
 // shareMounts lets the mounts that a driver's container makes in a directory reach the node. Under systemd they do

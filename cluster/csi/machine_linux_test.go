@@ -6,8 +6,8 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/mountinfo"
-	"github.com/clusterparts/clusterparts/internal/nstest"
+	"github.com/clusterparts/clusterparts/cluster/internal/host/mountinfo"
+	"github.com/clusterparts/clusterparts/internal/testing/nstest"
 	"golang.org/x/sys/unix"
 )
 

@@ -3,7 +3,7 @@ package csi_test
 import (
 	"testing"
 
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 )
 
 func TestMain(m *testing.M) {

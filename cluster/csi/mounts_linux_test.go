@@ -9,8 +9,8 @@ import (
 	"testing"
 
 	"github.com/clusterparts/clusterparts/cluster/csi"
-	"github.com/clusterparts/clusterparts/internal/nstest"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/nstest"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 )
 
 func TestRealSocketsAndMounts(t *testing.T) {

@@ -20,7 +20,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/csi"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/scheduler"
 	spec "github.com/container-storage-interface/spec/lib/go/csi"

@@ -10,9 +10,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/volume"
+	"github.com/clusterparts/clusterparts/cluster/internal/pod/volume"
 	"github.com/clusterparts/clusterparts/cluster/workload"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"google.golang.org/grpc/codes"
 )

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/csi"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 )
 
 func TestVolumeIsMountedAgainAfterAStop(t *testing.T) {

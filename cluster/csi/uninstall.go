@@ -7,7 +7,7 @@ import (
 	"os"
 	"path/filepath"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/volume"
+	"github.com/clusterparts/clusterparts/cluster/internal/pod/volume"
 )
 
 // Uninstall is a step for package cluster/uninstall. If the node with the directory nodeDir has used a

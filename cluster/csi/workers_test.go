@@ -7,7 +7,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/workload"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 )
 
 func withWorkers(a *array) { a.servers, a.workers = []string{"n1"}, []string{"w1", "w2"} }

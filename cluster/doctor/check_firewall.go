@@ -10,7 +10,7 @@ import (
 	"strings"
 
 	"github.com/clusterparts/clusterparts/cluster/doctor/internal/firewall"
-	"github.com/clusterparts/clusterparts/cluster/internal/podnet"
+	"github.com/clusterparts/clusterparts/cluster/internal/pod/podnet"
 )
 
 const (

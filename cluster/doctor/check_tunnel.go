@@ -4,7 +4,7 @@ import (
 	"net/netip"
 	"slices"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/hints"
+	"github.com/clusterparts/clusterparts/cluster/internal/rows/hints"
 )
 
 // tunnel returns the tunnel that the node has, or takes from its servers. It returns "" if that is unknown.

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/doctor/internal/firewall"
-	"github.com/clusterparts/clusterparts/cluster/internal/hints"
+	"github.com/clusterparts/clusterparts/cluster/internal/rows/hints"
 	"github.com/clusterparts/clusterparts/internal/nft"
 )
 

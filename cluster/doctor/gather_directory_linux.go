@@ -8,8 +8,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/loopdev"
-	"github.com/clusterparts/clusterparts/cluster/internal/quota"
+	"github.com/clusterparts/clusterparts/cluster/internal/host/loopdev"
+	"github.com/clusterparts/clusterparts/cluster/internal/host/quota"
 	"github.com/clusterparts/clusterparts/internal/statfs"
 )
 

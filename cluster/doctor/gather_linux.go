@@ -15,7 +15,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/podnet"
+	"github.com/clusterparts/clusterparts/cluster/internal/pod/podnet"
 	"github.com/clusterparts/clusterparts/internal/cgroupfs"
 	"github.com/clusterparts/clusterparts/internal/nft"
 	"github.com/clusterparts/clusterparts/internal/rtnetlink"

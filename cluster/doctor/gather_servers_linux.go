@@ -13,7 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/hints"
+	"github.com/clusterparts/clusterparts/cluster/internal/rows/hints"
 )
 
 // serverPatience covers two lost packets.

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/internal/memnet"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 )
 
 // Each seed is a network and two operations with their faults, under reads, writes and an election. Odd seeds use

@@ -10,7 +10,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/cluster/internal/claimstore"
+	"github.com/clusterparts/clusterparts/cluster/internal/base/claimstore"
 	"github.com/clusterparts/clusterparts/internal/validation"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/table"

@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/cluster/internal/claimstore"
+	"github.com/clusterparts/clusterparts/cluster/internal/base/claimstore"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/service"
 )

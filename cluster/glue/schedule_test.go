@@ -11,7 +11,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/glue"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 	"github.com/clusterparts/clusterparts/membership"
 	"github.com/clusterparts/clusterparts/membership/membershiptest"
 	"github.com/clusterparts/clusterparts/raftstore"

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 )
 
 var sequenceFlag = flag.String("sequence", "", `"all", or the name of one sequence to run with the replicas' logs`)

@@ -10,7 +10,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/cluster/internal/storeoffer"
+	"github.com/clusterparts/clusterparts/cluster/internal/base/storeoffer"
 	"github.com/clusterparts/clusterparts/internal/validation"
 	"github.com/clusterparts/clusterparts/membership"
 	"github.com/clusterparts/clusterparts/raftstore"

@@ -15,8 +15,8 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/ingress/internal/holder"
-	"github.com/clusterparts/clusterparts/cluster/internal/duty"
-	"github.com/clusterparts/clusterparts/cluster/internal/timing"
+	"github.com/clusterparts/clusterparts/cluster/internal/base/timing"
+	"github.com/clusterparts/clusterparts/cluster/internal/control/duty"
 	"github.com/clusterparts/clusterparts/internal/chans"
 	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/service/gateway"

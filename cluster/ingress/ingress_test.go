@@ -16,7 +16,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/ingress"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/retry"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 	"github.com/clusterparts/clusterparts/internal/watch"
 )
 

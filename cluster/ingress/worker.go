@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster"
-	"github.com/clusterparts/clusterparts/cluster/internal/duty"
+	"github.com/clusterparts/clusterparts/cluster/internal/control/duty"
 	"github.com/clusterparts/clusterparts/internal/chans"
 	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/internal/watch"

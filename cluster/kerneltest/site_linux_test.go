@@ -19,11 +19,11 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
-	"github.com/clusterparts/clusterparts/cluster/internal/sitetest"
+	"github.com/clusterparts/clusterparts/cluster/internal/testing/sitetest"
 	"github.com/clusterparts/clusterparts/cluster/workload"
-	"github.com/clusterparts/clusterparts/internal/logtest"
 	"github.com/clusterparts/clusterparts/internal/netns"
-	"github.com/clusterparts/clusterparts/internal/nstest"
+	"github.com/clusterparts/clusterparts/internal/testing/logtest"
+	"github.com/clusterparts/clusterparts/internal/testing/nstest"
 )
 
 func TestMain(m *testing.M) {

@@ -6,7 +6,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
-	"github.com/clusterparts/clusterparts/internal/aliastest"
+	"github.com/clusterparts/clusterparts/internal/testing/aliastest"
 	"github.com/clusterparts/clusterparts/service"
 )
 

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/cluster/internal/ipam"
+	"github.com/clusterparts/clusterparts/cluster/internal/base/ipam"
 )
 
 // With Config.OnNodes all services have the same addresses, so the leader hands out ports. The proxies serve a node's

@@ -6,7 +6,7 @@ import (
 	"net/netip"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/cluster/internal/ipam"
+	"github.com/clusterparts/clusterparts/cluster/internal/base/ipam"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/table"

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
-	clusterleader "github.com/clusterparts/clusterparts/cluster/internal/leader"
+	clusterleader "github.com/clusterparts/clusterparts/cluster/internal/control/leader"
 	"github.com/clusterparts/clusterparts/internal/manifest"
 	"github.com/clusterparts/clusterparts/internal/validation"
 	"github.com/clusterparts/clusterparts/scheduler"

@@ -14,12 +14,12 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
-	"github.com/clusterparts/clusterparts/cluster/internal/schema"
-	"github.com/clusterparts/clusterparts/cluster/internal/volume"
+	"github.com/clusterparts/clusterparts/cluster/internal/base/schema"
+	"github.com/clusterparts/clusterparts/cluster/internal/pod/volume"
 	"github.com/clusterparts/clusterparts/cluster/workload"
-	"github.com/clusterparts/clusterparts/internal/need"
-	"github.com/clusterparts/clusterparts/internal/nstest"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/need"
+	"github.com/clusterparts/clusterparts/internal/testing/nstest"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/table"
 )

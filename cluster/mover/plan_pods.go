@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"github.com/clusterparts/clusterparts/cluster"
-	"github.com/clusterparts/clusterparts/cluster/internal/podorigin"
+	"github.com/clusterparts/clusterparts/cluster/internal/rows/podorigin"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/raftstore/table"
 	"github.com/clusterparts/clusterparts/scheduler"

@@ -8,7 +8,7 @@ import (
 	"net"
 
 	"github.com/clusterparts/clusterparts/cluster"
-	"github.com/clusterparts/clusterparts/cluster/internal/volume"
+	"github.com/clusterparts/clusterparts/cluster/internal/pod/volume"
 	"github.com/clusterparts/clusterparts/cluster/mover/internal/filetree"
 	"github.com/clusterparts/clusterparts/internal/retry"
 )

@@ -11,8 +11,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/access"
-	"github.com/clusterparts/clusterparts/cluster/internal/volume"
+	"github.com/clusterparts/clusterparts/cluster/internal/host/access"
+	"github.com/clusterparts/clusterparts/cluster/internal/pod/volume"
 	"github.com/clusterparts/clusterparts/internal/atomicfile"
 	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/internal/rmtree"

@@ -11,9 +11,9 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster"
-	"github.com/clusterparts/clusterparts/cluster/internal/cause"
-	"github.com/clusterparts/clusterparts/cluster/internal/nfsoptions"
-	"github.com/clusterparts/clusterparts/cluster/internal/poddir"
+	"github.com/clusterparts/clusterparts/cluster/internal/base/cause"
+	"github.com/clusterparts/clusterparts/cluster/internal/base/nfsoptions"
+	"github.com/clusterparts/clusterparts/cluster/internal/pod/poddir"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/chans"

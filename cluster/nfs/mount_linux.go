@@ -9,7 +9,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/nfsoptions"
+	"github.com/clusterparts/clusterparts/cluster/internal/base/nfsoptions"
 	"github.com/clusterparts/clusterparts/internal/netns"
 	"github.com/clusterparts/clusterparts/internal/statfs"
 	"golang.org/x/sys/unix"

@@ -15,7 +15,7 @@ import (
 	"strings"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/cluster/internal/nfsoptions"
+	"github.com/clusterparts/clusterparts/cluster/internal/base/nfsoptions"
 	"github.com/clusterparts/clusterparts/internal/platform"
 	"github.com/clusterparts/clusterparts/raftstore"
 )

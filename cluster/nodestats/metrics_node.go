@@ -1,7 +1,7 @@
 package nodestats
 
 import (
-	"github.com/clusterparts/clusterparts/cluster/internal/evictions"
+	"github.com/clusterparts/clusterparts/cluster/internal/base/evictions"
 	"github.com/clusterparts/clusterparts/internal/exposition"
 )
 

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/backup"
-	"github.com/clusterparts/clusterparts/cluster/internal/mountpoint"
+	"github.com/clusterparts/clusterparts/cluster/internal/host/mountpoint"
 	"github.com/clusterparts/clusterparts/internal/atomicfile"
 	"github.com/clusterparts/clusterparts/raftstore"
 )

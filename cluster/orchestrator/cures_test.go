@@ -174,7 +174,7 @@ func TestNoMessageAdvisesToEmptyTheNodesDirectory(t *testing.T) {
 	p := callInDirectory(t, nil).program
 
 	found := 0
-	for _, dir := range []string{"raftstore", "cluster/internal/heartbeat"} {
+	for _, dir := range []string{"raftstore", "cluster/internal/control/heartbeat"} {
 		messages, _ := readMessages(t, dir)
 		for _, message := range messages {
 			if !strings.Contains(message, "empty ") || !strings.Contains(message, " directory") {

@@ -5,7 +5,7 @@ import (
 	"os"
 	"testing"
 
-	"github.com/clusterparts/clusterparts/internal/need"
+	"github.com/clusterparts/clusterparts/internal/testing/need"
 )
 
 var dockerPackages = flag.String("docker", "",

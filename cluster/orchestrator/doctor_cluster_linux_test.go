@@ -3,8 +3,8 @@ package orchestrator_test
 import (
 	"testing"
 
-	"github.com/clusterparts/clusterparts/internal/need"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/need"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 )
 
 func TestDoctorNamesTheServerThatDiffers(t *testing.T) {

@@ -17,7 +17,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/doctor"
-	"github.com/clusterparts/clusterparts/cluster/internal/ipam"
+	"github.com/clusterparts/clusterparts/cluster/internal/base/ipam"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/raftstore"
 )

@@ -17,8 +17,8 @@ import (
 	"testing"
 
 	"github.com/clusterparts/clusterparts/internal/imagefile"
-	"github.com/clusterparts/clusterparts/internal/need"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/need"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 )
 
 // toolImage has busybox, these further programs, and a file with the text.

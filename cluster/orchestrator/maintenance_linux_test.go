@@ -4,7 +4,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 )
 
 func TestRunbookLostMajority(t *testing.T) {

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 )
 
 // linesThatNeedAMajority returns a command line for each such built-in command that a node serves.

@@ -11,9 +11,9 @@ import (
 	"os"
 	"path/filepath"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/crilog"
-	"github.com/clusterparts/clusterparts/cluster/internal/poddir"
-	"github.com/clusterparts/clusterparts/cluster/internal/podfiles"
+	"github.com/clusterparts/clusterparts/cluster/internal/pod/crilog"
+	"github.com/clusterparts/clusterparts/cluster/internal/pod/poddir"
+	"github.com/clusterparts/clusterparts/cluster/internal/pod/podfiles"
 	"github.com/clusterparts/clusterparts/internal/atomicfile"
 )
 

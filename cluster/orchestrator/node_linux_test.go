@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"github.com/clusterparts/clusterparts/cluster/state"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 )
 
 func curlSecrets(token string) string { return curlAPI(token, "/api/v1/namespaces/default/secrets") }

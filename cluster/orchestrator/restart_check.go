@@ -15,7 +15,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/container"
-	"github.com/clusterparts/clusterparts/cluster/internal/conditions"
+	"github.com/clusterparts/clusterparts/cluster/internal/rows/conditions"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/internal/retry"
 )

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"log/slog"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/mountpoint"
+	"github.com/clusterparts/clusterparts/cluster/internal/host/mountpoint"
 )
 
 // checkDiskOfNewNode keeps a node from taking the bare mount point of its directory for a new machine, and from

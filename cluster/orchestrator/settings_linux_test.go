@@ -13,7 +13,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/clusterparts/clusterparts/internal/imagefile"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 )
 
 func TestBadValuesAreRefusedByTheNode(t *testing.T) {

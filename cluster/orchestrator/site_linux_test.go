@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/internal/box"
-	"github.com/clusterparts/clusterparts/internal/need"
 	"github.com/clusterparts/clusterparts/internal/site"
+	"github.com/clusterparts/clusterparts/internal/testing/need"
 )
 
 var long = flag.Bool("long", false,

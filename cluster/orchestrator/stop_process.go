@@ -11,7 +11,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/procfs"
+	"github.com/clusterparts/clusterparts/cluster/internal/host/procfs"
 	"github.com/clusterparts/clusterparts/internal/retry"
 )
 

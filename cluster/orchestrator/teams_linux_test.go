@@ -4,7 +4,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/clusterparts/clusterparts/internal/need"
+	"github.com/clusterparts/clusterparts/internal/testing/need"
 )
 
 func TestRunbookShareAClusterBetweenTeams(t *testing.T) {

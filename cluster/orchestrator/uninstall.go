@@ -14,7 +14,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/container"
 	"github.com/clusterparts/clusterparts/cluster/csi"
 	"github.com/clusterparts/clusterparts/cluster/ingress"
-	"github.com/clusterparts/clusterparts/cluster/internal/cause"
+	"github.com/clusterparts/clusterparts/cluster/internal/base/cause"
 	"github.com/clusterparts/clusterparts/cluster/uninstall"
 )
 

@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"github.com/clusterparts/clusterparts/cluster/workload"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 )
 
 // describeMachine prints all that a node could leave behind. The kernel adds link-local addresses in its own time.

@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"github.com/clusterparts/clusterparts/internal/imagefile"
-	"github.com/clusterparts/clusterparts/internal/need"
+	"github.com/clusterparts/clusterparts/internal/testing/need"
 )
 
 const storingStatefulSet = `kubectl apply -f - <<'EOF'

@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/cluster/internal/podexec"
-	"github.com/clusterparts/clusterparts/cluster/internal/relay"
+	"github.com/clusterparts/clusterparts/cluster/internal/wire/podexec"
+	"github.com/clusterparts/clusterparts/cluster/internal/wire/relay"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/raftstore"
 )

@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"net"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/podexec"
+	"github.com/clusterparts/clusterparts/cluster/internal/wire/podexec"
 	"github.com/clusterparts/clusterparts/cluster/session"
 )
 

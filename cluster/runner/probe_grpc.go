@@ -11,7 +11,7 @@ import (
 	"io"
 	"net/netip"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/probing"
+	"github.com/clusterparts/clusterparts/cluster/internal/base/probing"
 )
 
 // What one call needs of HTTP/2 (RFC 9113). A library would add megabytes to each program.

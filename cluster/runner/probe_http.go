@@ -16,8 +16,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/podevents"
-	"github.com/clusterparts/clusterparts/cluster/internal/probing"
+	"github.com/clusterparts/clusterparts/cluster/internal/base/probing"
+	"github.com/clusterparts/clusterparts/cluster/internal/rows/podevents"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 )
 

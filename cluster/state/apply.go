@@ -11,7 +11,7 @@ import (
 	"strings"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/cluster/internal/base/schema"
 	"github.com/clusterparts/clusterparts/internal/manifest"
 	"github.com/clusterparts/clusterparts/internal/manifest/yamljson"
 	"github.com/clusterparts/clusterparts/internal/validation"

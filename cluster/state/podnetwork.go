@@ -7,7 +7,7 @@ import (
 	"slices"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/cluster/internal/ipam"
+	"github.com/clusterparts/clusterparts/cluster/internal/base/ipam"
 	"github.com/clusterparts/clusterparts/internal/validation"
 )
 

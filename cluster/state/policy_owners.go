@@ -6,7 +6,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/cluster/internal/base/schema"
 	"github.com/clusterparts/clusterparts/netpolicy"
 	"github.com/clusterparts/clusterparts/raftstore"
 )

@@ -6,9 +6,9 @@ import (
 	"log/slog"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/cluster/internal/ipam"
-	"github.com/clusterparts/clusterparts/cluster/internal/keyring"
-	"github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/cluster/internal/base/ipam"
+	"github.com/clusterparts/clusterparts/cluster/internal/base/keyring"
+	"github.com/clusterparts/clusterparts/cluster/internal/base/schema"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/validation"
 	"github.com/clusterparts/clusterparts/netpolicy"

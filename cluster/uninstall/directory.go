@@ -11,7 +11,7 @@ import (
 	"strings"
 
 	"github.com/clusterparts/clusterparts/cluster"
-	"github.com/clusterparts/clusterparts/cluster/internal/poddir"
+	"github.com/clusterparts/clusterparts/cluster/internal/pod/poddir"
 	"github.com/clusterparts/clusterparts/internal/rmtree"
 	"github.com/clusterparts/clusterparts/raftstore/wal"
 )

@@ -5,7 +5,7 @@ import (
 	"os"
 	"path/filepath"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/crilog"
+	"github.com/clusterparts/clusterparts/cluster/internal/pod/crilog"
 )
 
 // unpublishLogs removes the logs that the pods' directories lead to, wherever those are.

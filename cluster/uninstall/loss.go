@@ -9,7 +9,7 @@ import (
 	"strings"
 
 	"github.com/clusterparts/clusterparts/cluster"
-	"github.com/clusterparts/clusterparts/cluster/internal/poddir"
+	"github.com/clusterparts/clusterparts/cluster/internal/pod/poddir"
 	"github.com/clusterparts/clusterparts/cluster/state"
 )
 

@@ -6,7 +6,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/mountinfo"
+	"github.com/clusterparts/clusterparts/cluster/internal/host/mountinfo"
 )
 
 // listMounts returns the mounts below a directory, the oldest first.

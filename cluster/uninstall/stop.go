@@ -12,11 +12,11 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/agent"
-	"github.com/clusterparts/clusterparts/cluster/internal/poddir"
-	"github.com/clusterparts/clusterparts/cluster/internal/podfiles"
-	"github.com/clusterparts/clusterparts/cluster/internal/podnet"
-	"github.com/clusterparts/clusterparts/cluster/internal/procfs"
+	"github.com/clusterparts/clusterparts/cluster/internal/host/procfs"
+	"github.com/clusterparts/clusterparts/cluster/internal/pod/agent"
+	"github.com/clusterparts/clusterparts/cluster/internal/pod/poddir"
+	"github.com/clusterparts/clusterparts/cluster/internal/pod/podfiles"
+	"github.com/clusterparts/clusterparts/cluster/internal/pod/podnet"
 	"github.com/clusterparts/clusterparts/cluster/runner/process"
 	"github.com/clusterparts/clusterparts/internal/retry"
 )

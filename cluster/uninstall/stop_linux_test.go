@@ -13,7 +13,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/uninstall"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/retry"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 )
 
 func TestProcessMovesWithItsDirectoryOnlyAfterStop(t *testing.T) {

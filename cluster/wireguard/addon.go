@@ -13,7 +13,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
-	"github.com/clusterparts/clusterparts/cluster/internal/keyring"
+	"github.com/clusterparts/clusterparts/cluster/internal/base/keyring"
 	"github.com/clusterparts/clusterparts/internal/validation"
 	"golang.zx2c4.com/wireguard/wgctrl/wgtypes"
 )

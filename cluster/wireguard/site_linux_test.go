@@ -18,11 +18,11 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
-	"github.com/clusterparts/clusterparts/cluster/internal/sitetest"
+	"github.com/clusterparts/clusterparts/cluster/internal/testing/sitetest"
 	"github.com/clusterparts/clusterparts/cluster/state"
-	"github.com/clusterparts/clusterparts/internal/nstest"
 	"github.com/clusterparts/clusterparts/internal/rtnetlink"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/nstest"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 )
 
 var wantKernel = flag.Bool("kernel", false, "fail if the kernel has no WireGuard")

@@ -1,6 +1,6 @@
 package workload
 
-import "github.com/clusterparts/clusterparts/cluster/internal/schema"
+import "github.com/clusterparts/clusterparts/cluster/internal/base/schema"
 
 // Kubernetes' schedulers place a pod only when its claims are bound, while most storage here is made when the pod is
 // placed. If the claim's class waits for a pod, such a scheduler selects a node for the claim, and the binder makes the

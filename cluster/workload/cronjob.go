@@ -9,7 +9,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/cluster/internal/base/schema"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/robfig/cron/v3"
 )

@@ -10,7 +10,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/cause"
+	"github.com/clusterparts/clusterparts/cluster/internal/base/cause"
 )
 
 // JobPolicy has further rules for the end of a Job. Set.Retries and Set.Deadline apply too.

@@ -4,7 +4,7 @@ import (
 	"math"
 	"testing"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/cause"
+	"github.com/clusterparts/clusterparts/cluster/internal/base/cause"
 )
 
 func TestARejectedPodHasNoExitCodeForItsJob(t *testing.T) {

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/cause"
+	"github.com/clusterparts/clusterparts/cluster/internal/base/cause"
 )
 
 // isKept reports whether the cluster has promised to keep the pod's files. Those of a pool's own pods are nobody's.

@@ -15,8 +15,8 @@ import (
 	_ "time/tzdata" // the scenarios name a zone
 
 	"github.com/clusterparts/clusterparts/internal/manifest"
-	"github.com/clusterparts/clusterparts/internal/oracletest"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/oracletest"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 

@@ -3,7 +3,7 @@ package workload
 import (
 	"testing"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/cluster/internal/base/schema"
 )
 
 func TestOnlyTheFieldItselfDeclinesTheToken(t *testing.T) {

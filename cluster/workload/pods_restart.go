@@ -7,8 +7,8 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/cause"
-	"github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/cluster/internal/base/cause"
+	"github.com/clusterparts/clusterparts/cluster/internal/base/schema"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 

@@ -8,7 +8,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/cause"
+	"github.com/clusterparts/clusterparts/cluster/internal/base/cause"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 

@@ -9,7 +9,7 @@ import (
 	"slices"
 	"strconv"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/cluster/internal/base/schema"
 	"github.com/clusterparts/clusterparts/internal/manifest"
 )
 

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"unicode"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/nfsoptions"
+	"github.com/clusterparts/clusterparts/cluster/internal/base/nfsoptions"
 	"github.com/clusterparts/clusterparts/internal/manifest"
 )
 

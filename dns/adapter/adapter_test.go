@@ -10,7 +10,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/dns"
 	"github.com/clusterparts/clusterparts/dns/adapter"
-	"github.com/clusterparts/clusterparts/internal/leak"
+	"github.com/clusterparts/clusterparts/internal/testing/leak"
 	mdns "github.com/miekg/dns"
 )
 

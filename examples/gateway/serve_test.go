@@ -19,7 +19,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/internal/certs"
-	"github.com/clusterparts/clusterparts/internal/logtest"
+	"github.com/clusterparts/clusterparts/internal/testing/logtest"
 )
 
 // waitForMatch returns the last group of the pattern, once the text has it.

@@ -15,10 +15,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/clusterparts/clusterparts/internal/leak"
-	"github.com/clusterparts/clusterparts/internal/need"
-	"github.com/clusterparts/clusterparts/internal/porttest"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/leak"
+	"github.com/clusterparts/clusterparts/internal/testing/need"
+	"github.com/clusterparts/clusterparts/internal/testing/porttest"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 )
 
 // The test binary also runs as the kv program.

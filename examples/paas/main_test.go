@@ -21,7 +21,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/loopback"
-	"github.com/clusterparts/clusterparts/internal/porttest"
+	"github.com/clusterparts/clusterparts/internal/testing/porttest"
 )
 
 // The test binary is also the node, and the app that is rolled out.

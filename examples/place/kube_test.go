@@ -9,8 +9,8 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/clusterparts/clusterparts/internal/oracletest"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/oracletest"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 

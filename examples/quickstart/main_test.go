@@ -12,8 +12,8 @@ import (
 	"testing"
 
 	"github.com/clusterparts/clusterparts/internal/loopback/loopbacktest"
-	"github.com/clusterparts/clusterparts/internal/need"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/need"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 )
 
 // asProgram makes the test binary be the quickstart itself.

@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"github.com/clusterparts/clusterparts/dns"
-	"github.com/clusterparts/clusterparts/internal/leak"
+	"github.com/clusterparts/clusterparts/internal/testing/leak"
 )
 
 func newTestLoader(t *testing.T, opt options, stdin io.Reader) *zoneLoader {

@@ -12,8 +12,8 @@ import (
 	"testing"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/internal/dnstest"
-	"github.com/clusterparts/clusterparts/internal/leak"
+	"github.com/clusterparts/clusterparts/internal/testing/dnstest"
+	"github.com/clusterparts/clusterparts/internal/testing/leak"
 )
 
 // The program answers the specification's cases from manifests.

@@ -15,8 +15,8 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/dns"
 	"github.com/clusterparts/clusterparts/internal/certs"
-	"github.com/clusterparts/clusterparts/internal/leak"
-	"github.com/clusterparts/clusterparts/internal/need"
+	"github.com/clusterparts/clusterparts/internal/testing/leak"
+	"github.com/clusterparts/clusterparts/internal/testing/need"
 )
 
 // upstream serves static records of one zone on loopback.

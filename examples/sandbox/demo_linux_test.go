@@ -5,9 +5,9 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/clusterparts/clusterparts/internal/need"
-	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/internal/site"
+	"github.com/clusterparts/clusterparts/internal/testing/need"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 )
 
 const inventory = "until grep -qsx cat /proc/[0-9]*/comm; do sleep 0.01; done; " + // the last step of the boot

@@ -13,9 +13,9 @@ import (
 
 	"github.com/clusterparts/clusterparts/internal/box"
 	"github.com/clusterparts/clusterparts/internal/imagefile"
-	"github.com/clusterparts/clusterparts/internal/need"
-	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/internal/site"
+	"github.com/clusterparts/clusterparts/internal/testing/need"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 )
 
 // The SDK from npm works with the README's three variables, also through a restart and a reboot of the worker.

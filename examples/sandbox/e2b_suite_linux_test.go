@@ -14,7 +14,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/internal/certs"
 	"github.com/clusterparts/clusterparts/internal/imagefile"
-	"github.com/clusterparts/clusterparts/internal/need"
+	"github.com/clusterparts/clusterparts/internal/testing/need"
 )
 
 var e2bCheckout = flag.String("e2b", "", "the `directory` with E2B's repository, at the commit that E2B.md names")

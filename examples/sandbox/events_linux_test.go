@@ -14,9 +14,9 @@ import (
 
 	"github.com/clusterparts/clusterparts/internal/box"
 	"github.com/clusterparts/clusterparts/internal/imagefile"
-	"github.com/clusterparts/clusterparts/internal/need"
-	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/internal/site"
+	"github.com/clusterparts/clusterparts/internal/testing/need"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 )
 
 // hasSystemd is true in the virtual machine of ".ci/nightly kernels sandbox", which has cgroup v2.

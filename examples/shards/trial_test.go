@@ -23,7 +23,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/clusterparts/clusterparts/internal/porttest"
+	"github.com/clusterparts/clusterparts/internal/testing/porttest"
 	"github.com/clusterparts/clusterparts/raftstore/shards"
 )
 

@@ -13,7 +13,7 @@ import (
 	"testing"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 )
 
 // TestChooseAsKube runs vip on the final state of each scenario that package service compares with Kubernetes. Loading

@@ -7,8 +7,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/clusterparts/clusterparts/internal/need"
 	"github.com/clusterparts/clusterparts/internal/netns"
+	"github.com/clusterparts/clusterparts/internal/testing/need"
 )
 
 func TestBoxIsAMachineOfItsOwnAndLeavesNothing(t *testing.T) {

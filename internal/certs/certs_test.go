@@ -18,7 +18,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/internal/certs"
-	"github.com/clusterparts/clusterparts/internal/leak"
+	"github.com/clusterparts/clusterparts/internal/testing/leak"
 )
 
 func TestMain(m *testing.M) { leak.Main(m) }

@@ -12,10 +12,10 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/internal/conntrack"
-	"github.com/clusterparts/clusterparts/internal/leak"
 	"github.com/clusterparts/clusterparts/internal/nft"
-	"github.com/clusterparts/clusterparts/internal/nstest"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/leak"
+	"github.com/clusterparts/clusterparts/internal/testing/nstest"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 )
 
 func TestMain(m *testing.M) { nstest.Main(m) }

@@ -7,7 +7,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/internal/loopback"
 	"github.com/clusterparts/clusterparts/internal/loopback/loopbacktest"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 )
 
 func translate(t *testing.T, m *loopback.PortMap, network, address string) netip.AddrPort {

@@ -5,8 +5,8 @@ import (
 	"net"
 	"testing"
 
-	"github.com/clusterparts/clusterparts/internal/leak"
 	"github.com/clusterparts/clusterparts/internal/memnet"
+	"github.com/clusterparts/clusterparts/internal/testing/leak"
 	"golang.org/x/net/nettest"
 )
 

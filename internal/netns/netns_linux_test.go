@@ -20,9 +20,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/clusterparts/clusterparts/internal/leak"
-	"github.com/clusterparts/clusterparts/internal/need"
 	"github.com/clusterparts/clusterparts/internal/netns"
+	"github.com/clusterparts/clusterparts/internal/testing/leak"
+	"github.com/clusterparts/clusterparts/internal/testing/need"
 	"golang.org/x/sys/unix"
 )
 

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 )
 
 // Applying Diff's delta to a model of one plan yields the other.

@@ -11,7 +11,7 @@ import (
 
 	"github.com/vishvananda/netlink"
 
-	"github.com/clusterparts/clusterparts/internal/nstest"
+	"github.com/clusterparts/clusterparts/internal/testing/nstest"
 )
 
 func watchedOwner(t *testing.T, h *nstest.Host, cfg OwnerConfig, needs *HostNeeds) *Owner {

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/internal/nstest"
+	"github.com/clusterparts/clusterparts/internal/testing/nstest"
 )
 
 func openOwner(t *testing.T, h *nstest.Host, cfg OwnerConfig) *Owner {

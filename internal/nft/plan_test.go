@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/internal/goldentest"
+	"github.com/clusterparts/clusterparts/internal/testing/goldentest"
 )
 
 func TestString(t *testing.T) {

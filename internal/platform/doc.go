@@ -3,7 +3,7 @@
 //
 //   - Errors. On Windows, Go invents the values of syscall.ECONNREFUSED and its like, and no call of the system returns
 //     them. Portable code therefore asks for an error's class, as with [IsConnRefused]. A class also has the POSIX
-//     errors on every system, since in-memory networks and disks return those. internal/repotest rejects bare
+//     errors on every system, since in-memory networks and disks return those. internal/testing/repotest rejects bare
 //     comparisons.
 //   - Open files. Windows neither removes, renames nor replaces a file that a program has open in the usual way, as
 //     backup tools and virus scanners do. [Rename], [Remove] and [OpenPrivate] wait a moment for such a program. A

@@ -8,8 +8,8 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/clusterparts/clusterparts/internal/nstest"
 	"github.com/clusterparts/clusterparts/internal/rmtree"
+	"github.com/clusterparts/clusterparts/internal/testing/nstest"
 	"golang.org/x/sys/unix"
 )
 

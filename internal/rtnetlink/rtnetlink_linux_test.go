@@ -10,8 +10,8 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
-	"github.com/clusterparts/clusterparts/internal/nstest"
 	"github.com/clusterparts/clusterparts/internal/rtnetlink"
+	"github.com/clusterparts/clusterparts/internal/testing/nstest"
 )
 
 func TestMain(m *testing.M) { nstest.Main(m) }

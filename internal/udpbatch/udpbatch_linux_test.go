@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/clusterparts/clusterparts/internal/nstest"
+	"github.com/clusterparts/clusterparts/internal/testing/nstest"
 )
 
 func TestMain(m *testing.M) { nstest.Main(m) }

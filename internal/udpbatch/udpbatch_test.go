@@ -10,8 +10,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/clusterparts/clusterparts/internal/leak"
 	"github.com/clusterparts/clusterparts/internal/loopback"
+	"github.com/clusterparts/clusterparts/internal/testing/leak"
 )
 
 // echo replies with each datagram and its sender's address. The reply is deferred if the datagram starts with "later".

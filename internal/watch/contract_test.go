@@ -3,9 +3,9 @@ package watch_test
 import (
 	"testing"
 
-	"github.com/clusterparts/clusterparts/internal/leak"
+	"github.com/clusterparts/clusterparts/internal/testing/leak"
+	"github.com/clusterparts/clusterparts/internal/testing/watchtest"
 	"github.com/clusterparts/clusterparts/internal/watch"
-	"github.com/clusterparts/clusterparts/internal/watchtest"
 )
 
 func TestMain(m *testing.M) { leak.Main(m) }

@@ -13,7 +13,7 @@ import (
 	"testing/synctest"
 
 	cp "github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 )
 
 // eventRecorder records the events of a watch as text.

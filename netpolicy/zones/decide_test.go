@@ -11,7 +11,7 @@ import (
 	"testing"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 )
 
 // referenceFirewall is a naive interpreter of a firewall's text. It shares no code with Parse and Allowed.

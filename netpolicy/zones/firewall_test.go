@@ -9,8 +9,8 @@ import (
 	"testing"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/internal/aliastest"
-	"github.com/clusterparts/clusterparts/internal/goldentest"
+	"github.com/clusterparts/clusterparts/internal/testing/aliastest"
+	"github.com/clusterparts/clusterparts/internal/testing/goldentest"
 )
 
 const sample = `zone       trust  members

@@ -16,7 +16,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/conntrack"
-	"github.com/clusterparts/clusterparts/internal/nstest"
+	"github.com/clusterparts/clusterparts/internal/testing/nstest"
 )
 
 // site is two networks behind two gateways with an external net between them:

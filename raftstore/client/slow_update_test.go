@@ -6,7 +6,7 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/internal/watchtest"
+	"github.com/clusterparts/clusterparts/internal/testing/watchtest"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/raftstoretest"
 )

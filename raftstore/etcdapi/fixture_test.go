@@ -20,7 +20,7 @@ import (
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
 
-	"github.com/clusterparts/clusterparts/internal/leak"
+	"github.com/clusterparts/clusterparts/internal/testing/leak"
 	"github.com/clusterparts/clusterparts/raftstore/etcdapi"
 	"github.com/clusterparts/clusterparts/raftstore/raftstoretest"
 )

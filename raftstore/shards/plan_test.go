@@ -5,7 +5,7 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 )
 
 var planNames = []string{"a", "b", "c", "d", "e"}

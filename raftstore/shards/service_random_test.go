@@ -18,7 +18,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/internal/retry"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 	"github.com/clusterparts/clusterparts/raftstore/raftstoretest"
 	"github.com/clusterparts/clusterparts/raftstore/shards"
 )

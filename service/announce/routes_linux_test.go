@@ -6,7 +6,7 @@ import (
 
 	"github.com/vishvananda/netlink"
 
-	"github.com/clusterparts/clusterparts/internal/aliastest"
+	"github.com/clusterparts/clusterparts/internal/testing/aliastest"
 )
 
 // Of two links in one subnet, only that with the route answers: strict rp_filter drops what arrives on the other.

@@ -7,7 +7,7 @@ import (
 	"testing/synctest"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/internal/aliastest"
+	"github.com/clusterparts/clusterparts/internal/testing/aliastest"
 	"github.com/clusterparts/clusterparts/service/gateway"
 	"github.com/clusterparts/clusterparts/service/gateway/kube"
 )

@@ -11,8 +11,8 @@ import (
 
 	"golang.org/x/net/http2/hpack"
 
-	"github.com/clusterparts/clusterparts/internal/leak"
 	"github.com/clusterparts/clusterparts/internal/memnet"
+	"github.com/clusterparts/clusterparts/internal/testing/leak"
 	"github.com/clusterparts/clusterparts/service/gateway"
 )
 

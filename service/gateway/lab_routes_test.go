@@ -13,7 +13,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/clusterparts/clusterparts/internal/logtest"
+	"github.com/clusterparts/clusterparts/internal/testing/logtest"
 	"github.com/clusterparts/clusterparts/service/gateway"
 )
 

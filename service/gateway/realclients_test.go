@@ -19,8 +19,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/clusterparts/clusterparts/internal/need"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/need"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 	"github.com/clusterparts/clusterparts/service/gateway"
 	"golang.org/x/net/websocket"
 )

@@ -17,7 +17,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/internal/certs"
-	"github.com/clusterparts/clusterparts/internal/logtest"
+	"github.com/clusterparts/clusterparts/internal/testing/logtest"
 	"github.com/clusterparts/clusterparts/service/gateway"
 	"golang.org/x/net/http2/hpack"
 )

@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/internal/leak"
 	"github.com/clusterparts/clusterparts/internal/memnet"
+	"github.com/clusterparts/clusterparts/internal/testing/leak"
 )
 
 // newAffinityNetwork returns a proxy and endpoints on an in-memory network.

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 )
 
 // Each key belongs to a claimant of the best rank, and rollBackChange restores owners and the order of rivals.

@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/internal/aliastest"
 	"github.com/clusterparts/clusterparts/internal/memnet"
+	"github.com/clusterparts/clusterparts/internal/testing/aliastest"
 )
 
 // twoEndpoints is a Dialer for a service with the endpoints a and b.

@@ -11,7 +11,7 @@ import (
 	"github.com/pires/go-proxyproto"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/internal/leak"
+	"github.com/clusterparts/clusterparts/internal/testing/leak"
 )
 
 // Source hashing spreads clients by weight, and moves only the clients of an added or removed endpoint.

@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"github.com/clusterparts/clusterparts/internal/nft"
-	"github.com/clusterparts/clusterparts/internal/nstest"
+	"github.com/clusterparts/clusterparts/internal/testing/nstest"
 )
 
 func TestKernelHostWarnings(t *testing.T) {

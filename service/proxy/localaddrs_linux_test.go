@@ -14,8 +14,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/internal/leak"
-	"github.com/clusterparts/clusterparts/internal/nstest"
+	"github.com/clusterparts/clusterparts/internal/testing/leak"
+	"github.com/clusterparts/clusterparts/internal/testing/nstest"
 )
 
 // An address is local as soon as it is added, and no longer once it is removed.

@@ -19,8 +19,8 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/nft"
-	"github.com/clusterparts/clusterparts/internal/nstest"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/nstest"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 )
 
 func TestKernelConnect(t *testing.T) {

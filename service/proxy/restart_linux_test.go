@@ -18,8 +18,8 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/nft"
-	"github.com/clusterparts/clusterparts/internal/nstest"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/nstest"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 )
 
 // An adopted table is completely represented in the ruleset. Services that are set afterwards replace their old

@@ -13,9 +13,9 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/internal/need"
 	"github.com/clusterparts/clusterparts/internal/nft"
-	"github.com/clusterparts/clusterparts/internal/nstest"
+	"github.com/clusterparts/clusterparts/internal/testing/need"
+	"github.com/clusterparts/clusterparts/internal/testing/nstest"
 )
 
 // newLANLab has the client, the node and the one endpoint, 10.9.0.5, at one switch.

@@ -22,12 +22,12 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/internal/leak"
 	"github.com/clusterparts/clusterparts/internal/loopback/loopbacktest"
 	"github.com/clusterparts/clusterparts/internal/memnet"
 	"github.com/clusterparts/clusterparts/internal/platform"
-	"github.com/clusterparts/clusterparts/internal/porttest"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/leak"
+	"github.com/clusterparts/clusterparts/internal/testing/porttest"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 )
 
 // backend answers each connection with its name, the client's address as it sees it, and what it was sent.

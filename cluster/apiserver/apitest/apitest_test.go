@@ -21,8 +21,8 @@ import (
 	"sigs.k8s.io/yaml"
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/apitest"
-	"github.com/clusterparts/clusterparts/internal/leak"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/leak"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 )
 
 func TestMain(m *testing.M) { leak.Main(m) }

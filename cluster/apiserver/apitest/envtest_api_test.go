@@ -17,7 +17,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver/apitest"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/servertest"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 )
 
 func TestEnvtestComparesTheItemsOfAList(t *testing.T) {

@@ -11,7 +11,7 @@ import (
 	"net/http"
 	"time"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/nodelink"
+	"github.com/clusterparts/clusterparts/cluster/internal/base/nodelink"
 	"github.com/clusterparts/clusterparts/internal/certs"
 )
 

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster"
-	"github.com/clusterparts/clusterparts/cluster/internal/nodelink"
+	"github.com/clusterparts/clusterparts/cluster/internal/base/nodelink"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 

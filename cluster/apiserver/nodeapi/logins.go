@@ -9,7 +9,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/authn"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/ratelimit"
-	"github.com/clusterparts/clusterparts/cluster/internal/nodelink"
+	"github.com/clusterparts/clusterparts/cluster/internal/base/nodelink"
 )
 
 const (

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"testing/synctest"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/nodelink"
+	"github.com/clusterparts/clusterparts/cluster/internal/base/nodelink"
 )
 
 func TestManyStrangersLeaveMostOfTheServersAnswers(t *testing.T) {

@@ -30,7 +30,7 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
-	"github.com/clusterparts/clusterparts/cluster/internal/nodelink"
+	"github.com/clusterparts/clusterparts/cluster/internal/base/nodelink"
 	"github.com/clusterparts/clusterparts/cluster/nodestats"
 )
 

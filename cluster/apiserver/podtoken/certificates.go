@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/pki"
-	"github.com/clusterparts/clusterparts/cluster/internal/podfiles"
+	"github.com/clusterparts/clusterparts/cluster/internal/pod/podfiles"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/retry"

@@ -17,7 +17,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/authn"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
-	"github.com/clusterparts/clusterparts/cluster/internal/podfiles"
+	"github.com/clusterparts/clusterparts/cluster/internal/pod/podfiles"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/retry"

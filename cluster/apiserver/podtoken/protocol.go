@@ -10,8 +10,8 @@ import (
 	"net/netip"
 	"time"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/podfiles"
-	"github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/cluster/internal/base/schema"
+	"github.com/clusterparts/clusterparts/cluster/internal/pod/podfiles"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 )
 

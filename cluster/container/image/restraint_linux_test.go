@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/container/image"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 )
 
 type intercept = func(http.ResponseWriter, *http.Request) http.ResponseWriter

@@ -21,7 +21,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/clusterparts/clusterparts/cluster/container/image"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 )
 
 func (w *world) unpack(s *image.Store, layers ...[]byte) image.Image {

@@ -14,10 +14,10 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/container/image"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/blobshare"
 	"github.com/clusterparts/clusterparts/cluster/container/registry"
-	"github.com/clusterparts/clusterparts/cluster/internal/snapshots"
+	"github.com/clusterparts/clusterparts/cluster/internal/base/snapshots"
 	"github.com/clusterparts/clusterparts/cluster/session"
 	"github.com/clusterparts/clusterparts/cluster/workload"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 

@@ -14,7 +14,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/access"
+	"github.com/clusterparts/clusterparts/cluster/internal/host/access"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 )
 

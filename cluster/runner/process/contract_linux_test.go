@@ -5,7 +5,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/runner/process"
 	"github.com/clusterparts/clusterparts/cluster/runner/runnertest"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 )
 
 func TestContract(t *testing.T) {

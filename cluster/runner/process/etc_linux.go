@@ -8,7 +8,7 @@ import (
 	"path/filepath"
 	"strings"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/podhost"
+	"github.com/clusterparts/clusterparts/cluster/internal/rows/podhost"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"golang.org/x/sys/unix"
 )

@@ -12,7 +12,7 @@ import (
 	"sync"
 	"syscall"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/podpipe"
+	"github.com/clusterparts/clusterparts/cluster/internal/base/podpipe"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 )
 

@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 )
 
 // One unit is one cut, which takes seconds.

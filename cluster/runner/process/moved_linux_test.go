@@ -8,7 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/clusterparts/clusterparts/cluster"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 )
 
 func TestOnlyACopyOfAllPodsKeepsTheNodeFromStarting(t *testing.T) {

@@ -8,9 +8,9 @@ import (
 	"slices"
 	"syscall"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/access"
-	"github.com/clusterparts/clusterparts/cluster/internal/podhost"
-	"github.com/clusterparts/clusterparts/cluster/internal/procfs"
+	"github.com/clusterparts/clusterparts/cluster/internal/host/access"
+	"github.com/clusterparts/clusterparts/cluster/internal/host/procfs"
+	"github.com/clusterparts/clusterparts/cluster/internal/rows/podhost"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"golang.org/x/sys/unix"
 )

@@ -14,7 +14,7 @@ import (
 	"strings"
 	"syscall"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/access"
+	"github.com/clusterparts/clusterparts/cluster/internal/host/access"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"golang.org/x/sys/unix"
 )

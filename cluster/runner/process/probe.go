@@ -12,7 +12,7 @@ import (
 	"sync"
 	"syscall"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/podpipe"
+	"github.com/clusterparts/clusterparts/cluster/internal/base/podpipe"
 )
 
 // runProbe runs a probe's command beside the pod's process. The error has the beginning of its output.

@@ -11,7 +11,7 @@ import (
 	"strings"
 	"syscall"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/access"
+	"github.com/clusterparts/clusterparts/cluster/internal/host/access"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 )

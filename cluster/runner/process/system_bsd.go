@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/cluster/internal/access"
+	"github.com/clusterparts/clusterparts/cluster/internal/host/access"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 )

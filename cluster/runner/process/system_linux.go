@@ -7,7 +7,7 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/procfs"
+	"github.com/clusterparts/clusterparts/cluster/internal/host/procfs"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/internal/bootid"
 	"golang.org/x/sys/unix"

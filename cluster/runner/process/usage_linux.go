@@ -3,7 +3,7 @@ package process
 import (
 	"strings"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/procfs"
+	"github.com/clusterparts/clusterparts/cluster/internal/host/procfs"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/internal/cgroupfs"
 	"golang.org/x/sys/unix"

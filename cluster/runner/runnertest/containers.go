@@ -9,7 +9,7 @@ import (
 	"path/filepath"
 	"sync"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/podrun"
+	"github.com/clusterparts/clusterparts/cluster/internal/pod/podrun"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 )
 

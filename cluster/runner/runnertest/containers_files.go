@@ -7,8 +7,8 @@ import (
 	"path"
 	"path/filepath"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/filecopy"
-	"github.com/clusterparts/clusterparts/cluster/internal/poddir"
+	"github.com/clusterparts/clusterparts/cluster/internal/pod/filecopy"
+	"github.com/clusterparts/clusterparts/cluster/internal/pod/poddir"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/internal/rmtree"
 )

@@ -8,7 +8,7 @@ import (
 	"math"
 	"strings"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/filecopy"
+	"github.com/clusterparts/clusterparts/cluster/internal/pod/filecopy"
 	"github.com/clusterparts/clusterparts/cluster/session"
 )
 

@@ -15,7 +15,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/runner/runnertest"
 	"github.com/clusterparts/clusterparts/cluster/session"
 	"github.com/clusterparts/clusterparts/cluster/workload"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 )
 
 const keptKey = "default/box"

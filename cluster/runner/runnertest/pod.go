@@ -14,9 +14,9 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/cluster/internal/poddir"
-	"github.com/clusterparts/clusterparts/cluster/internal/podlog"
-	"github.com/clusterparts/clusterparts/cluster/internal/podrun"
+	"github.com/clusterparts/clusterparts/cluster/internal/pod/poddir"
+	"github.com/clusterparts/clusterparts/cluster/internal/pod/podlog"
+	"github.com/clusterparts/clusterparts/cluster/internal/pod/podrun"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/chans"

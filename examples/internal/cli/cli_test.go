@@ -10,7 +10,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/clusterparts/clusterparts/internal/need"
+	"github.com/clusterparts/clusterparts/internal/testing/need"
 )
 
 // echoTool prints what it has parsed.

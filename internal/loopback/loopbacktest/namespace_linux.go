@@ -12,8 +12,8 @@ import (
 	"testing"
 
 	"github.com/clusterparts/clusterparts/internal/loopback"
-	"github.com/clusterparts/clusterparts/internal/need"
 	"github.com/clusterparts/clusterparts/internal/netns"
+	"github.com/clusterparts/clusterparts/internal/testing/need"
 )
 
 // childEnv marks the process that has a network namespace of its own.

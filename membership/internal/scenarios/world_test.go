@@ -16,10 +16,10 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/internal/leak"
 	"github.com/clusterparts/clusterparts/internal/memnet"
-	"github.com/clusterparts/clusterparts/internal/scale"
-	"github.com/clusterparts/clusterparts/internal/watchtest"
+	"github.com/clusterparts/clusterparts/internal/testing/leak"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/watchtest"
 	"github.com/clusterparts/clusterparts/membership"
 )
 

@@ -13,7 +13,7 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/clusterparts/clusterparts/internal/porttest"
+	"github.com/clusterparts/clusterparts/internal/testing/porttest"
 )
 
 // toolsEnv names a folder with etcdctl, kubectl and kube-apiserver, as `bench/peers/build etcd-tools` builds them.

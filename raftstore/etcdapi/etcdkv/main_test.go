@@ -19,7 +19,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/internal/certs"
-	"github.com/clusterparts/clusterparts/internal/porttest"
+	"github.com/clusterparts/clusterparts/internal/testing/porttest"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/client"
 )

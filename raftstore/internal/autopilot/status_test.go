@@ -4,7 +4,7 @@ import (
 	"reflect"
 	"testing"
 
-	"github.com/clusterparts/clusterparts/internal/goldentest"
+	"github.com/clusterparts/clusterparts/internal/testing/goldentest"
 	"github.com/clusterparts/clusterparts/raftstore/internal/codec"
 	"github.com/clusterparts/clusterparts/raftstore/internal/datadir"
 )

@@ -6,7 +6,7 @@ import (
 	"math/rand"
 	"testing"
 
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 )
 
 // recountQuotaUsage computes the quota usage from a view: live keys, and all changes above the oldest revision.

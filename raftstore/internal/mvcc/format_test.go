@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/clusterparts/clusterparts/internal/goldentest"
+	"github.com/clusterparts/clusterparts/internal/testing/goldentest"
 	"github.com/clusterparts/clusterparts/raftstore/internal/codec"
 )
 

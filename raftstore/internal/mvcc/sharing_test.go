@@ -10,7 +10,7 @@ import (
 	"testing"
 	"weak"
 
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 )
 
 // newTemplate returns text that is as repetitive as a pod's list of variables, and that only its seed reproduces.

@@ -9,8 +9,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/clusterparts/clusterparts/internal/leak"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/leak"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 )
 
 func TestMain(m *testing.M) { leak.Main(m) }

@@ -17,8 +17,8 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/clusterparts/clusterparts/internal/certs"
-	"github.com/clusterparts/clusterparts/internal/leak"
 	"github.com/clusterparts/clusterparts/internal/memnet"
+	"github.com/clusterparts/clusterparts/internal/testing/leak"
 	"github.com/clusterparts/clusterparts/raftstore/internal/datadir"
 )
 

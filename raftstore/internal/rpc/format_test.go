@@ -3,7 +3,7 @@ package rpc
 import (
 	"testing"
 
-	"github.com/clusterparts/clusterparts/internal/goldentest"
+	"github.com/clusterparts/clusterparts/internal/testing/goldentest"
 	"github.com/clusterparts/clusterparts/raftstore/internal/datadir"
 )
 

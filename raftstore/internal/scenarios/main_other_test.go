@@ -5,7 +5,7 @@ package scenarios
 import (
 	"testing"
 
-	"github.com/clusterparts/clusterparts/internal/leak"
+	"github.com/clusterparts/clusterparts/internal/testing/leak"
 )
 
 // On Unix, TestMain is in process_node_test.go.

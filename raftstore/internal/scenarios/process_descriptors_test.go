@@ -10,8 +10,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/clusterparts/clusterparts/internal/porttest"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/porttest"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 	storeclient "github.com/clusterparts/clusterparts/raftstore/client"
 )
 

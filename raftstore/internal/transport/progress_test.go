@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/clusterparts/clusterparts/internal/leak"
+	"github.com/clusterparts/clusterparts/internal/testing/leak"
 	"github.com/clusterparts/clusterparts/raftstore/internal/datadir"
 )
 

@@ -6,8 +6,8 @@ import (
 	"os"
 	"testing"
 
-	"github.com/clusterparts/clusterparts/internal/need"
 	"github.com/clusterparts/clusterparts/internal/netns"
+	"github.com/clusterparts/clusterparts/internal/testing/need"
 )
 
 const childEnv = "CLUSTERPARTS_CONFORMANCE" // in the environment of the child that TestMain makes

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 )
 
 // checkAmong puts a manifest in the place of one of the objects. Whatever it holds, the gateway must take the

@@ -24,7 +24,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/rbac"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/registry"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/supervise"
-	keys "github.com/clusterparts/clusterparts/cluster/internal/schema"
+	keys "github.com/clusterparts/clusterparts/cluster/internal/base/schema"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/raftstore"
 )

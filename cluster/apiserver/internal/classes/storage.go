@@ -6,7 +6,7 @@ import (
 	corev1 "k8s.io/api/core/v1"
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
-	keys "github.com/clusterparts/clusterparts/cluster/internal/schema"
+	keys "github.com/clusterparts/clusterparts/cluster/internal/base/schema"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/raftstore"
 )

@@ -16,7 +16,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/rbac"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/storage"
-	"github.com/clusterparts/clusterparts/cluster/internal/page"
+	"github.com/clusterparts/clusterparts/cluster/internal/control/page"
 )
 
 //go:embed files

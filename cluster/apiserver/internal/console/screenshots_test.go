@@ -26,7 +26,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/servertest"
 	"github.com/clusterparts/clusterparts/cluster/ingress"
-	"github.com/clusterparts/clusterparts/cluster/internal/browsertest"
+	"github.com/clusterparts/clusterparts/cluster/internal/testing/browsertest"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/retry"

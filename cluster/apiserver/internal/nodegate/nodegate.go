@@ -17,7 +17,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/pki"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/ratelimit"
-	"github.com/clusterparts/clusterparts/cluster/internal/nodelink"
+	"github.com/clusterparts/clusterparts/cluster/internal/base/nodelink"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/raftstore"

@@ -12,7 +12,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/clientstatus"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
-	"github.com/clusterparts/clusterparts/cluster/internal/containerid"
+	"github.com/clusterparts/clusterparts/cluster/internal/base/containerid"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/scheduler"
 )

@@ -10,7 +10,7 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/clientstatus"
-	"github.com/clusterparts/clusterparts/cluster/internal/cause"
+	"github.com/clusterparts/clusterparts/cluster/internal/base/cause"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 )
 

@@ -10,8 +10,8 @@ import (
 	corev1 "k8s.io/api/core/v1"
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
-	"github.com/clusterparts/clusterparts/cluster/internal/cause"
-	"github.com/clusterparts/clusterparts/cluster/internal/probing"
+	"github.com/clusterparts/clusterparts/cluster/internal/base/cause"
+	"github.com/clusterparts/clusterparts/cluster/internal/base/probing"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 )
 

@@ -12,7 +12,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/podview"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/registry"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/storage"
-	keys "github.com/clusterparts/clusterparts/cluster/internal/schema"
+	keys "github.com/clusterparts/clusterparts/cluster/internal/base/schema"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/raftstoretest"
 )

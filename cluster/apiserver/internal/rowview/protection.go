@@ -9,7 +9,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/registry"
-	keys "github.com/clusterparts/clusterparts/cluster/internal/schema"
+	keys "github.com/clusterparts/clusterparts/cluster/internal/base/schema"
 )
 
 // The tables keep a deleted claim while it is used, and a deleted volume while it is bound. The protecting finalizers

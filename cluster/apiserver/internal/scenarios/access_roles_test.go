@@ -11,7 +11,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/servertest"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 )
 
 func bindingOf(user, role string) string {

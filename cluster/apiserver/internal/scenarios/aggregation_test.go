@@ -17,7 +17,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/storage"
 	"github.com/clusterparts/clusterparts/internal/certs"
 	"github.com/clusterparts/clusterparts/internal/retry"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 )
 
 func TestAPIServicesAreValidated(t *testing.T) {

@@ -14,7 +14,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/servertest"
 	"github.com/clusterparts/clusterparts/cluster/state"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 )
 
 func TestPatchesAreAsLenientAsKubernetes(t *testing.T) {

@@ -10,8 +10,8 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/servertest"
-	"github.com/clusterparts/clusterparts/cluster/internal/browsertest"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/cluster/internal/testing/browsertest"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 )
 
 const consoleApp = `{apiVersion: apps/v1, kind: KIND, metadata: {name: APP, namespace: SPACE}, spec: {replicas: COUNT, selector: {matchLabels: {app: APP}},

@@ -9,10 +9,10 @@ import (
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/apiserver"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/servertest"
-	"github.com/clusterparts/clusterparts/cluster/internal/browsertest"
+	"github.com/clusterparts/clusterparts/cluster/internal/testing/browsertest"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/workload"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 )
 
 func TestConsoleInChromiumSaysWhatItWaitsFor(t *testing.T) {

@@ -5,7 +5,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/servertest"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 )
 
 func TestKubeDNSLeadsToTheResolverUntilAUserTakesIt(t *testing.T) {

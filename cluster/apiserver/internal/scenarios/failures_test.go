@@ -13,7 +13,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/servertest"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/podtoken"
 	"github.com/clusterparts/clusterparts/cluster/runner"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 )
 
 // exitStatus is the error of a container that has failed.

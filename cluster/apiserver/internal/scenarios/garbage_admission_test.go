@@ -14,7 +14,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/servertest"
 	"github.com/clusterparts/clusterparts/internal/retry"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 )
 
 const withDeadOwner = `ownerReferences: [{apiVersion: v1, kind: Namespace, name: gone, uid: "1"}]`

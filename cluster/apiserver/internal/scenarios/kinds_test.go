@@ -12,7 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/servertest"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 )
 
 // kindsPath takes "apps/v1 deployments/web".

@@ -19,8 +19,8 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/servertest"
-	"github.com/clusterparts/clusterparts/internal/oracletest"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/oracletest"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 )
 
 // kubeHistory is a line of what "kube owners" of bench/peers prints.

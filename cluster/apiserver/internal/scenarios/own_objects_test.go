@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/servertest"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 )
 
 func TestTheServerShowsItsOwnGroupsAndClasses(t *testing.T) {

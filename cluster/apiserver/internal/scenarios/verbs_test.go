@@ -20,7 +20,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/servertest"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/internal/memnet"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 )
 
 func TestWritesAreConditional(t *testing.T) {

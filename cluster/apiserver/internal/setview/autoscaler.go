@@ -9,7 +9,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/autoscaling"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
-	keys "github.com/clusterparts/clusterparts/cluster/internal/schema"
+	keys "github.com/clusterparts/clusterparts/cluster/internal/base/schema"
 )
 
 // upgradeAutoscaler turns the spec of a row that was applied as autoscaling/v1 into that of v2.

@@ -22,7 +22,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/wording"
-	"github.com/clusterparts/clusterparts/cluster/internal/podexec"
+	"github.com/clusterparts/clusterparts/cluster/internal/wire/podexec"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/retry"

@@ -29,7 +29,7 @@ var repositoryManifests = []string{
 	"cluster/apiserver/internal/tooltest/testdata/kinds.yaml",
 	"cluster/apiserver/internal/tooltest/testdata/web.yaml",
 	"cluster/container/sitetest/testdata",
-	"cluster/internal/scenarios/testdata/shop.yaml",
+	"cluster/internal/testing/scenarios/testdata/shop.yaml",
 	"examples",
 	"testdata/manifests",
 }

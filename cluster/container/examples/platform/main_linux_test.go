@@ -14,9 +14,9 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/container/internal/imagetest"
 	"github.com/clusterparts/clusterparts/internal/box"
-	"github.com/clusterparts/clusterparts/internal/need"
 	"github.com/clusterparts/clusterparts/internal/netns"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/need"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 )
 
 // The test binary is also the node and its keeper.

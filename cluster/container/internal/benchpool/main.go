@@ -2,7 +2,7 @@
 //
 //	benchpool server ADDRESS [ARCHIVE…]      a server with a registry that has these images
 //	benchpool worker SERVER TOKEN RUNTIME    a worker that runs containers
-//	benchpool fleet ADDRESS                  a server for the pretended workers of cluster/internal/benchfleet
+//	benchpool fleet ADDRESS                  a server for the pretended workers of cluster/internal/testing/benchfleet
 //	benchpool time COUNT PROGRAM ARG…        no node: it prints how long each run of a program takes
 //
 // A server writes the files worker.token and client.token. Each node creates the file "ready" last.

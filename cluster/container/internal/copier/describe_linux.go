@@ -9,7 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/clusterparts/clusterparts/cluster/container/internal/keeper"
-	"github.com/clusterparts/clusterparts/cluster/internal/filecopy"
+	"github.com/clusterparts/clusterparts/cluster/internal/pod/filecopy"
 )
 
 func (t *rootTree) Describe(path string, followsLink bool) (filecopy.Entry, error) {

@@ -14,7 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/clusterparts/clusterparts/cluster/container/internal/keeper"
-	"github.com/clusterparts/clusterparts/cluster/internal/filecopy"
+	"github.com/clusterparts/clusterparts/cluster/internal/pod/filecopy"
 	"github.com/clusterparts/clusterparts/cluster/session"
 )
 

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/container/internal/cgroup"
-	"github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/cluster/internal/base/schema"
 	"github.com/clusterparts/clusterparts/internal/chans"
 	"github.com/clusterparts/clusterparts/internal/retry"
 )

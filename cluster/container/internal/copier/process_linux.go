@@ -13,7 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/clusterparts/clusterparts/cluster/container/internal/cgroup"
-	"github.com/clusterparts/clusterparts/cluster/internal/procfs"
+	"github.com/clusterparts/clusterparts/cluster/internal/host/procfs"
 )
 
 // killedFirst is the greatest oom_score_adj.

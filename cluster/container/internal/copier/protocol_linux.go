@@ -5,7 +5,7 @@ import (
 	"io/fs"
 
 	"github.com/clusterparts/clusterparts/cluster/container/internal/cgroup"
-	"github.com/clusterparts/clusterparts/cluster/internal/filecall"
+	"github.com/clusterparts/clusterparts/cluster/internal/wire/filecall"
 	"github.com/clusterparts/clusterparts/cluster/session"
 	"github.com/clusterparts/clusterparts/internal/errorkind"
 )

@@ -16,7 +16,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/filecopy"
+	"github.com/clusterparts/clusterparts/cluster/internal/pod/filecopy"
 	"github.com/clusterparts/clusterparts/cluster/session"
 )
 

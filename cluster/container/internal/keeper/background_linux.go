@@ -10,8 +10,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/podpipe"
-	"github.com/clusterparts/clusterparts/cluster/internal/procfs"
+	"github.com/clusterparts/clusterparts/cluster/internal/base/podpipe"
+	"github.com/clusterparts/clusterparts/cluster/internal/host/procfs"
 )
 
 const (

@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/container/internal/cgroup"
-	"github.com/clusterparts/clusterparts/cluster/internal/procfs"
+	"github.com/clusterparts/clusterparts/cluster/internal/host/procfs"
 	"github.com/clusterparts/clusterparts/internal/bootid"
 	"github.com/clusterparts/clusterparts/internal/chans"
 	"golang.org/x/sys/unix"

@@ -16,7 +16,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/container/internal/cgroup"
-	"github.com/clusterparts/clusterparts/cluster/internal/procfs"
+	"github.com/clusterparts/clusterparts/cluster/internal/host/procfs"
 	"github.com/clusterparts/clusterparts/internal/chans"
 	"github.com/clusterparts/clusterparts/internal/retry"
 	"golang.org/x/sys/unix"

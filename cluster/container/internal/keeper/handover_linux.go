@@ -12,9 +12,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/crilog"
-	"github.com/clusterparts/clusterparts/cluster/internal/podlog"
-	"github.com/clusterparts/clusterparts/cluster/internal/procfs"
+	"github.com/clusterparts/clusterparts/cluster/internal/host/procfs"
+	"github.com/clusterparts/clusterparts/cluster/internal/pod/crilog"
+	"github.com/clusterparts/clusterparts/cluster/internal/pod/podlog"
 	"github.com/clusterparts/clusterparts/internal/chans"
 )
 

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"strconv"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/procfs"
+	"github.com/clusterparts/clusterparts/cluster/internal/host/procfs"
 	"github.com/opencontainers/runtime-spec/specs-go"
 )
 

@@ -3,7 +3,7 @@ package keeper
 import (
 	"os"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/procfs"
+	"github.com/clusterparts/clusterparts/cluster/internal/host/procfs"
 	"golang.org/x/sys/unix"
 )
 

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/procfs"
+	"github.com/clusterparts/clusterparts/cluster/internal/host/procfs"
 	"golang.org/x/sys/unix"
 )
 

@@ -8,9 +8,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/crilog"
-	"github.com/clusterparts/clusterparts/cluster/internal/podlog"
-	"github.com/clusterparts/clusterparts/cluster/internal/podpipe"
+	"github.com/clusterparts/clusterparts/cluster/internal/base/podpipe"
+	"github.com/clusterparts/clusterparts/cluster/internal/pod/crilog"
+	"github.com/clusterparts/clusterparts/cluster/internal/pod/podlog"
 	"golang.org/x/sys/unix"
 )
 

@@ -10,9 +10,9 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/crilog"
-	"github.com/clusterparts/clusterparts/cluster/internal/podlog"
-	"github.com/clusterparts/clusterparts/cluster/internal/procfs"
+	"github.com/clusterparts/clusterparts/cluster/internal/host/procfs"
+	"github.com/clusterparts/clusterparts/cluster/internal/pod/crilog"
+	"github.com/clusterparts/clusterparts/cluster/internal/pod/podlog"
 	"golang.org/x/sys/unix"
 )
 

@@ -13,9 +13,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/mountinfo"
-	"github.com/clusterparts/clusterparts/cluster/internal/procfs"
-	"github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/cluster/internal/base/schema"
+	"github.com/clusterparts/clusterparts/cluster/internal/host/mountinfo"
+	"github.com/clusterparts/clusterparts/cluster/internal/host/procfs"
 )
 
 const (

@@ -11,7 +11,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/container/internal/layerfs"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/overlay"
-	"github.com/clusterparts/clusterparts/cluster/internal/quota"
+	"github.com/clusterparts/clusterparts/cluster/internal/host/quota"
 	"golang.org/x/sys/unix"
 )
 

@@ -12,7 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/procfs"
+	"github.com/clusterparts/clusterparts/cluster/internal/host/procfs"
 	"github.com/clusterparts/clusterparts/internal/retry"
 )
 

@@ -8,7 +8,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/procfs"
+	"github.com/clusterparts/clusterparts/cluster/internal/host/procfs"
 )
 
 func TestVisitorIsClosedToTheNamespacesProcesses(t *testing.T) {

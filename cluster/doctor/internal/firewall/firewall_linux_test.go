@@ -11,9 +11,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/clusterparts/clusterparts/internal/need"
 	"github.com/clusterparts/clusterparts/internal/netns"
-	"github.com/clusterparts/clusterparts/internal/nstest"
+	"github.com/clusterparts/clusterparts/internal/testing/need"
+	"github.com/clusterparts/clusterparts/internal/testing/nstest"
 )
 
 func TestMain(m *testing.M) { nstest.Main(m) }

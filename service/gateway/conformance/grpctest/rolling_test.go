@@ -17,7 +17,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 	"github.com/clusterparts/clusterparts/service/gateway"
 )
 

@@ -26,8 +26,8 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/testmode"
 	"github.com/clusterparts/clusterparts/internal/certs"
-	"github.com/clusterparts/clusterparts/internal/porttest"
-	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/testing/porttest"
+	"github.com/clusterparts/clusterparts/internal/testing/scale"
 )
 
 const (

@@ -22,7 +22,7 @@ import (
 	"k8s.io/client-go/util/keyutil"
 
 	"github.com/clusterparts/clusterparts/internal/certs"
-	"github.com/clusterparts/clusterparts/internal/porttest"
+	"github.com/clusterparts/clusterparts/internal/testing/porttest"
 )
 
 // assets has the three programs. Its kube-apiserver is a link to the test, which saves linking a large program.

@@ -1,5 +1,5 @@
 // Fleet is our server in the area fleet-admitted of bench: a node with a scheduler, and Kubernetes' API with CEL. Its
-// workers are those of cluster/internal/benchfleet. It runs in a network namespace of its own.
+// workers are those of cluster/internal/testing/benchfleet. It runs in a network namespace of its own.
 //
 //	fleet DIR
 //

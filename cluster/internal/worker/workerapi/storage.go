@@ -1,9 +1,0 @@
-package workerapi
-
-import "github.com/clusterparts/clusterparts/cluster/internal/volume"
-
-// The methods of volume.Ledger.
-const (
-	SurveyStorage Method[None, volume.Survey]              = 40
-	EnterFinding  Method[volume.Finding, []volume.Warning] = 41
-)
