@@ -1,5 +1,5 @@
 # What a user gets: the README's commands, the release's files, and known vulnerabilities.
-vuln_version=v1.9.0
+vuln_version=v1.10.0
 
 define gate 'the gate, for everything' .ci/run -all
 define missing-programs "the README's tests without any optional program, and without each in turn" without_each_program
