@@ -16,7 +16,7 @@ import (
 // rowDecoders are the files that may know how their own rows are laid out.
 var rowDecoders = regexp.MustCompile(`^cluster/(` + strings.Join([]string{
 	`workload/pod_decoder\w*`,
-	`internal/schema/filter`,
+	`internal/base/schema/filter`,
 	`apiserver/internal/eventlog/(record|repeats)`, // a row of events has lines, and is no JSON
 	`apiserver/internal/kube/entry`,                // it cuts the answers that it has encoded
 	`glue/pool`,                                    // a filter for owners with any characters, which allows for escapes
