@@ -296,7 +296,7 @@ func (s *sharedState) evictUnfitGang(plan *Plan, g *Gang, opts PlanOptions) {
 	s.evictIncompleteGang(plan, g, PodRef{})
 	if opts.Preempt != PreemptLower && s.exceedsBudget(plan.Evict[evictions:]) {
 		s.rollbackTo(savepoint)
-		plan.Evict = plan.Evict[:evictions]
+		plan.Evict, s.eng.BudgetHasKeptGang = plan.Evict[:evictions], true
 	}
 }
 

@@ -171,3 +171,27 @@ func TestEvictionWithoutEffectIsLoggedOnce(t *testing.T) {
 		}
 	})
 }
+
+func TestBudgetThatRisesWakesAnIncompleteGang(t *testing.T) {
+	for name, relax := range map[string]func(*gangCluster){
+		"it rises":      func(c *gangCluster) { c.allow(2) },
+		"it is deleted": func(c *gangCluster) { c.budgets.Delete("d/b", 0) },
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			c := newGangCluster()
+			c.addUnfitMember()
+			c.allow(1)
+			c.run(t, func(Eviction) error { return nil }, func() {
+				advanceTime(time.Minute)
+				if got := c.evicted(); len(got) != 0 {
+					t.Errorf("evicted %q beyond the budget", got)
+				}
+				relax(c)
+			})
+
+			if got := c.evicted(); len(got) != 2 {
+				t.Errorf("%s: evicted %q, want both members", name, got)
+			}
+		})
+	}
+}

@@ -52,7 +52,6 @@ func TestRandomChangesBehindLateWatches(t *testing.T) {
 			g.has["late storage"], g.has["volumes"] = true, true
 		default:
 			g.has["drains"], g.has["budgets"], g.has["nodes"], g.hasSuccessor = true, true, false, true
-			g.has["gangs"], g.has["within"] = false, false // a budget that rises wakes no incomplete gang
 		}
 	})
 }

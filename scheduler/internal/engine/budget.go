@@ -128,6 +128,7 @@ func (e *Engine) invalidateReaders(b *budgetAccount, before int32) {
 
 // markReadersImproved records an event for each node on which preemption may have failed for a budget.
 func (e *Engine) markReadersImproved(b *budgetAccount) {
+	e.Events.ClusterChanged = e.Events.ClusterChanged || e.BudgetHasKeptGang
 	for slot := range b.readers {
 		if n := e.slots[slot]; n != nil {
 			e.Events.NoteImproved(n.Name)

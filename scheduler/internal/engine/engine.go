@@ -67,6 +67,7 @@ type Engine struct {
 	NomineesOfGang     map[string]int    // how many of those each gang has
 	nomineesByPriority map[int32]map[*Pod]struct{}
 	reservations       reservationIndex
+	BudgetHasKeptGang  bool // from its eviction; no node stands for that, so each rise of a budget is then an event
 
 	opts               Options
 	nodes              map[string]*Node // known nodes, and placeholders for names that pods refer to
