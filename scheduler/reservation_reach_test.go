@@ -178,6 +178,32 @@ func TestOnlyALaxerSpreadIsHeldToAReservation(t *testing.T) {
 	}
 }
 
+// Three preemptors share a claim. The first two by name would choose a volume that the third cannot reach.
+func TestSharedClaimReservesAVolumeThatAllItsPreemptorsReach(t *testing.T) {
+	uses := func(claim string) func(*Pod) { return func(p *Pod) { p.Claims = []string{claim} } }
+	near := clusterparts.Requirement{Key: "zone", Operator: clusterparts.OpIn, Values: []string{"a"}}
+	local := []NodeTerm{{Labels: []clusterparts.Requirement{near}}}
+
+	c := newQueuedCluster(t, "a", "a", "b")
+	must(t, c.SetStorageClass(StorageClass{Name: "late", Late: true}))
+	must(t, c.SetVolume(Volume{Name: "local", Class: "late", Nodes: local}))
+	must(t, c.SetVolume(Volume{Name: "network", Class: "late"}))
+	for _, name := range []string{"shared", "other"} {
+		must(t, c.SetClaim(Claim{Namespace: "lab", Name: name, Class: "late"}))
+	}
+
+	c.add("c", 10, uses("shared"), onlyOn("n2"))
+	c.run(time.Minute)
+	c.add("a", 10, uses("shared"), onlyOn("n0"))
+	c.add("b", 10, uses("shared"), onlyOn("n1"))
+	c.run(time.Minute)
+	c.add("rival", 0, uses("other"), withoutRequests, onlyOn("n0"))
+	c.run(time.Minute)
+	c.stop(0, 1)
+	c.stop(2)
+	c.expect(3, map[string]string{"a": "n0", "b": "n1", "c": "n2", "rival": "n0"})
+}
+
 func TestReservationKeepsItsVolume(t *testing.T) {
 	uses := func(claim string) func(*Pod) { return func(p *Pod) { p.Claims = []string{claim} } }
 	for name, test := range map[string]struct {

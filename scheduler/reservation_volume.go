@@ -37,25 +37,26 @@ func (s *sharedState) findReservedVolumes(p *engine.Pod) (reserved []VolumeChoic
 	return reserved, holder
 }
 
-// chooseVolumesInTurn lets preemptors choose volumes on their nominated nodes. It returns the choices of all but p, the
-// first of those preemptors, and whether p has found volumes.
+// chooseVolumesInTurn lets preemptors choose volumes on their nominated nodes. It returns the choices on which others
+// than p count, the first of those preemptors, and whether p has found volumes.
 func (s *sharedState) chooseVolumesInTurn(
 	preemptors []*engine.Pod, p *engine.Pod,
 ) (reserved []VolumeChoice, holder *engine.Pod, isServed bool) {
-	m := volumeMatching{state: s, shared: map[string]bool{}}
+	m := volumeMatching{binder: s.binder, users: map[string][]*matchedPreemptor{}}
 	for _, o := range preemptors {
 		if n := s.eng.Node(o.Nominated); n.Known {
-			m.add(o, n)
+			m.add(&matchedPreemptor{pod: o, node: n.Static.(staticFilter)}) //nolint:errcheck // always a staticFilter
 		}
 	}
 
+	isOther := func(h *matchedPreemptor) bool { return h.pod != p }
 	for _, h := range m.holders {
-		m.state.binder.forgetBindings(h.chosen)
-		switch {
-		case h.pod == p: // it chooses nothing if it can reach the volume of a claim that it shares
-			isServed = true
-		case len(h.chosen) > 0:
-			reserved, holder = append(reserved, h.chosen...), cmp.Or(holder, h.pod)
+		m.binder.forgetBindings(h.chosen)
+		isServed = isServed || h.pod == p
+		for _, c := range h.chosen {
+			if i := slices.IndexFunc(m.users[c.Claim], isOther); i >= 0 {
+				reserved, holder = append(reserved, c), cmp.Or(holder, m.users[c.Claim][i].pod)
+			}
 		}
 	}
 	return reserved, holder, isServed
@@ -65,47 +66,55 @@ func (s *sharedState) chooseVolumesInTurn(
 // one that can do with others. With first choices alone, a preemptor could lose the only volume that it can reach,
 // and the volume that it leaves would look free. The choices are assumed in the binder, and not in the undo log.
 type volumeMatching struct {
-	state   *sharedState
-	holders []*matchedPreemptor // the preemptors that have found volumes, in turn
-	shared  map[string]bool     // the claims whose choice a second holder counts on
+	binder  *volumeBinder
+	holders []*matchedPreemptor            // the preemptors that have found volumes, in turn
+	users   map[string][]*matchedPreemptor // by claim: the holders and the newcomer, who must all reach its volume
 }
 
 // matchedPreemptor is a preemptor in a volumeMatching.
 type matchedPreemptor struct {
 	pod     *engine.Pod
-	node    *engine.Node
+	node    staticFilter
 	chosen  []VolumeChoice
 	movedBy *engine.Pod // the last pod whose search has tried to move it; once is enough
 }
 
 // add serves a preemptor, if the earlier ones can stay served.
-func (m *volumeMatching) add(p *engine.Pod, n *engine.Node) {
-	h := &matchedPreemptor{pod: p, node: n}
-	if m.serve(h, p) {
+func (m *volumeMatching) add(h *matchedPreemptor) {
+	claims := compiledSpecOf(h.pod.Spec).volumes.unbound
+	for _, c := range claims {
+		m.users[c.key] = append(m.users[c.key], h)
+	}
+
+	if m.serve(h, h.pod) {
 		m.holders = append(m.holders, h)
+		return
+	}
+	for _, c := range claims {
+		m.users[c.key] = m.users[c.key][:len(m.users[c.key])-1]
 	}
 }
 
-// serve finds volumes for h, in the search for a newcomer. If it fails, all choices are as before.
+// serve finds volumes for h, in the search for a newcomer. If it fails, all holders are still served.
 func (m *volumeMatching) serve(h *matchedPreemptor, newcomer *engine.Pod) bool {
 	if m.choose(h) {
 		return true
 	}
 
-	isShared := func(c VolumeChoice) bool { return m.shared[c.Claim] }
 	for _, other := range m.holders {
-		if other.movedBy == newcomer || slices.ContainsFunc(other.chosen, isShared) {
+		if other.movedBy == newcomer || len(other.chosen) == 0 {
 			continue
 		}
 
-		old := other.chosen
-		m.state.binder.forgetBindings(old)
-		if m.choose(h) {
+		// If h cannot reach the volume of a claim that they share, the other one chooses first.
+		old, isShared := other.chosen, h.pod == newcomer && slices.ContainsFunc(other.chosen, m.isOutOfReach)
+		m.assume(other, nil)
+		if isShared || m.choose(h) {
 			other.movedBy = newcomer
 			if m.serve(other, newcomer) {
-				return true
+				return !isShared || m.serve(h, newcomer)
 			}
-			m.state.binder.forgetBindings(h.chosen)
+			m.assume(h, nil)
 		}
 		m.assume(other, old)
 	}
@@ -114,25 +123,23 @@ func (m *volumeMatching) serve(h *matchedPreemptor, newcomer *engine.Pod) bool {
 
 // choose gives h the best of the free volumes, and reports whether those are enough.
 func (m *volumeMatching) choose(h *matchedPreemptor) bool {
-	need := compiledSpecOf(h.pod.Spec).volumes
-	node := h.node.Static.(staticFilter) //nolint:errcheck // always a staticFilter
-	chosen, missing := need.findBindings(node.Name, node.Labels)
-	if missing != "" {
-		return false
+	chosen, missing := compiledSpecOf(h.pod.Spec).volumes.findBindings(h.node, m)
+	if missing == "" {
+		m.assume(h, chosen)
 	}
+	return missing == ""
+}
 
-	for _, c := range need.unbound {
-		if _, isChosen := m.state.binder.assumed[c.key]; isChosen {
-			m.shared[c.key] = true
-		}
-	}
-	m.assume(h, chosen)
-	return true
+// isOutOfReach reports whether some user of a claim cannot reach a choice. m may be nil.
+func (m *volumeMatching) isOutOfReach(c VolumeChoice) bool {
+	misses := func(h *matchedPreemptor) bool { return !m.binder.reaches(h.node, c) }
+	return m != nil && slices.ContainsFunc(m.users[c.Claim], misses)
 }
 
 func (m *volumeMatching) assume(h *matchedPreemptor, chosen []VolumeChoice) {
+	m.binder.forgetBindings(h.chosen)
 	h.chosen = chosen
-	m.state.binder.assumeBindings(chosen)
+	m.binder.assumeBindings(chosen)
 }
 
 func hasUnboundClaims(p *engine.Pod) bool {

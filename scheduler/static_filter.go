@@ -82,7 +82,7 @@ func (n staticFilter) checkCompiled(t *compiledSpec) (s engine.StaticResult) {
 }
 
 func (n staticFilter) CheckVolumes(sp *engine.Spec) engine.Refusal {
-	return compiledSpecOf(sp).volumes.checkNodeAccess(n.Name, n.Labels)
+	return compiledSpecOf(sp).volumes.checkNodeAccess(n)
 }
 
 func (n staticFilter) StaticRefusals(sp *engine.Spec) (all []engine.Refusal) {

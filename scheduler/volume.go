@@ -47,7 +47,6 @@ type StorageClass struct {
 	Nodes  []NodeTerm // allowedTopologies; empty: any node
 }
 
-// The access modes that affect scheduling.
 // ReadWriteOncePod is the access mode of a claim that only one pod in the cluster can use at a time.
 const ReadWriteOncePod = "ReadWriteOncePod"
 
@@ -247,8 +246,7 @@ func (s *sharedState) refreshClaimUsers(claims []string) {
 // chooseVolumes returns the bindings for a pod's unbound claims on a feasible node.
 func (s *sharedState) chooseVolumes(tmpl engine.Template, n *engine.Node) (all []VolumeChoice) {
 	if need := compiledSpecOf(tmpl.Spec).volumes; need != nil {
-		node := n.Static.(staticFilter) //nolint:errcheck // always a staticFilter
-		all, _ = need.findBindings(node.Name, node.Labels)
+		all, _ = need.findBindings(n.Static.(staticFilter), nil) //nolint:errcheck // always a staticFilter
 	}
 	return all
 }

@@ -141,9 +141,7 @@ func (b *volumeBinder) forgetBindings(choices []VolumeChoice) {
 
 // findMatchingVolume returns the smallest volume that satisfies a claim on a node, or nil. Pre-bound volumes come
 // first.
-func (b *volumeBinder) findMatchingVolume(
-	c *claimInfo, node string, labels clusterparts.Labels, chosen []VolumeChoice,
-) (best *volumeInfo) {
+func (b *volumeBinder) findMatchingVolume(c *claimInfo, node staticFilter, suits func(string) bool) (best *volumeInfo) {
 	search := func(l []*volumeInfo) {
 		i, _ := slices.BinarySearchFunc(l, c.Request, func(v *volumeInfo, least int64) int {
 			return cmp.Compare(v.Capacity, least)
@@ -154,9 +152,8 @@ func (b *volumeBinder) findMatchingVolume(
 				return
 			}
 
-			if v.Class == c.Class && !b.isVolumeAssumed(v.Name) && v.affinity.matchesNode(node, labels) &&
-				(c.Selector == nil || v.Claim != "" || c.Selector.Matches(v.Labels)) &&
-				!slices.ContainsFunc(chosen, func(o VolumeChoice) bool { return o.Volume == v.Name }) &&
+			if v.Class == c.Class && !b.isVolumeAssumed(v.Name) && v.affinity.matchesNode(node) &&
+				(c.Selector == nil || v.Claim != "" || c.Selector.Matches(v.Labels)) && suits(v.Name) &&
 				!slices.ContainsFunc(c.Modes, func(m string) bool { return !slices.Contains(v.Modes, m) }) {
 				best = v
 				return
@@ -173,7 +170,7 @@ func (b *volumeBinder) findMatchingVolume(
 	anywhere := st[nodeLabel{}]
 	search(anywhere)
 	if len(st) > min(len(anywhere), 1) { // some volume requires a label
-		for key, value := range labels {
+		for key, value := range node.Labels {
 			search(st[nodeLabel{key, value}])
 		}
 	}
@@ -244,26 +241,26 @@ func (b *volumeBinder) resolveClaims(
 }
 
 // checkNodeAccess returns why a node cannot provide the volumes, or the zero value.
-func (n *podVolumes) checkNodeAccess(node string, labels clusterparts.Labels) engine.Refusal {
+func (n *podVolumes) checkNodeAccess(node staticFilter) engine.Refusal {
 	refuse := func(filter, detail string) engine.Refusal { return engine.Refusal{Filter: filter, Detail: detail} }
 	if n.missingVolume != "" {
 		return refuse(engine.FilterVolume, "volume "+n.missingVolume+" is not there")
 	}
 
 	for _, v := range n.bound {
-		if !v.affinity.matchesNode(node, labels) {
+		if !v.affinity.matchesNode(node) {
 			return refuse(engine.FilterVolume, "volume "+v.Name+" is elsewhere")
 		}
 	}
 
-	if _, missing := n.findBindings(node, labels); missing != "" {
+	if _, missing := n.findBindings(node, nil); missing != "" {
 		return refuse(engine.FilterVolume, "no volume for claim "+missing)
 	}
 
 	for _, v := range n.bound {
 		some, wrong := false, false
 		for key, zones := range v.zones {
-			zone, has := labels[key]
+			zone, has := node.Labels[key]
 			some, wrong = some || has, wrong || !slices.Contains(zones, zone)
 		}
 		if some && wrong {
@@ -276,30 +273,38 @@ func (n *podVolumes) checkNodeAccess(node string, labels clusterparts.Labels) en
 
 // findBindings chooses, for every unbound claim, the smallest matching volume or else dynamic provisioning. A claim
 // with an assumed binding keeps it; if its volume is still to be provisioned, only the node chosen then is feasible.
-// missing names a claim that cannot be satisfied.
-func (n *podVolumes) findBindings(node string, labels clusterparts.Labels) (all []VolumeChoice, missing string) {
+// A new choice also suits the claim's users in m, if any. missing names a claim that cannot be satisfied.
+func (n *podVolumes) findBindings(node staticFilter, m *volumeMatching) (all []VolumeChoice, missing string) {
 	for _, c := range n.unbound {
 		if g, assumed := n.binder.assumed[c.key]; assumed {
-			v := n.binder.volumes[g.Volume]
-			if g.Volume == "" && g.Node != node ||
-				g.Volume != "" && (v == nil || !v.affinity.matchesNode(node, labels)) {
+			if !n.binder.reaches(node, g) {
 				return nil, c.Name
 			}
 			continue
 		}
 
-		v, class := n.binder.findMatchingVolume(c, node, labels, all), n.binder.classes[c.Class]
+		suits := func(volume string) bool {
+			isTaken := func(o VolumeChoice) bool { return volume != "" && o.Volume == volume }
+			return !slices.ContainsFunc(all, isTaken) && !m.isOutOfReach(VolumeChoice{c.key, node.Name, volume})
+		}
+		v, class := n.binder.findMatchingVolume(c, node, suits), n.binder.classes[c.Class]
 		switch {
 		case v != nil:
-			all = append(all, VolumeChoice{c.key, node, v.Name})
-		case c.Selector == nil && class != nil && class.Driver != "" && class.affinity.matchesNode(node, labels):
-			all = append(all, VolumeChoice{c.key, node, ""})
+			all = append(all, VolumeChoice{c.key, node.Name, v.Name})
+		case c.Selector == nil && class != nil && class.Driver != "" && class.affinity.matchesNode(node) && suits(""):
+			all = append(all, VolumeChoice{c.key, node.Name, ""})
 		default:
 			return nil, c.Name
 		}
 	}
 
 	return all, ""
+}
+
+// reaches reports whether a node can use a choice.
+func (b *volumeBinder) reaches(node staticFilter, c VolumeChoice) bool {
+	v := b.volumes[c.Volume]
+	return c.Volume == "" && c.Node == node.Name || v != nil && v.affinity.matchesNode(node)
 }
 
 // volumeAffinity selects the nodes that can reach a volume. The zero value selects all nodes.
@@ -328,10 +333,9 @@ func (w *volumeAffinity) addTerm(labels, names []clusterparts.Requirement) {
 	}
 }
 
-func (w *volumeAffinity) matchesNode(node string, labels clusterparts.Labels) bool {
-	return len(w.terms) == 0 || slices.ContainsFunc(w.terms, func(t kube.NodeMatcher) bool {
-		return t.Matches(node, labels)
-	})
+func (w *volumeAffinity) matchesNode(node staticFilter) bool {
+	matches := func(t kube.NodeMatcher) bool { return t.Matches(node.Name, node.Labels) }
+	return len(w.terms) == 0 || slices.ContainsFunc(w.terms, matches)
 }
 
 // indexLabels returns the keys under which the volume is stored in a volumesByLabel.
