@@ -5,6 +5,7 @@
 //	gate affected [BASE]            lists the packages that the changes since a commit can affect, or all
 //	gate edited [BASE]              lists the packages whose Go files have changed since a commit, or all
 //	gate shards DIR                 divides the tests of a package into runs under the race detector
+//	gate seeded DIR                 prints the -run pattern for the tests of a package that take seeds
 //	gate vet OS/ARCH PACKAGE...     go vet for another system, without compiling for it
 //	gate report FILE                prints the output of go test -json as go test would, and adds the results to FILE
 //	gate summary FILE...            counts the results in such files, and lists the skipped and the failed tests
@@ -50,6 +51,8 @@ func run(args []string) error {
 		return printPackages(os.Stdout, strings.Join(args, ""), graph.edited)
 	case command == "shards" && len(args) == 1:
 		return printShards(os.Stdout, os.DirFS(args[0]))
+	case command == "seeded" && len(args) == 1:
+		return printSeeded(os.Stdout, os.DirFS(args[0]))
 	case command == "vet" && len(args) >= 2:
 		return vetFor(os.Stdout, ".", args[0], args[1:])
 	case command == "report" && len(args) == 1:

@@ -164,6 +164,10 @@ func TestWorkflowsRunEachSuite(t *testing.T) {
 		suite := strings.TrimSuffix(file.Name(), ".sh")
 		wantExit(t, "..", "./nightly -list "+suite, 0, "")
 
+		if suite == "candidate" {
+			continue // a maintainer starts it, and the workflows run its checks in their own suites
+		}
+
 		jobs := regexp.MustCompile(`suite: `+suite+`,(?: args: -shard (\S+),)? minutes`).FindAllSubmatch(workflows, -1)
 		if len(jobs) == 0 {
 			t.Errorf("no workflow runs the suite %s", suite)

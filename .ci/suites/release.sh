@@ -7,6 +7,7 @@ define newcomer-root "the README's two commands in a fresh clone, with only Go a
 define newcomer-user 'the same as an ordinary user, and then the tests of all modules' newcomer user
 define build 'a whole release on a clone; the arm64 programs start in QEMU' whole_release
 define vulnerabilities 'known vulnerabilities in linked modules' vulnerabilities
+define counts "a put's allocations, bytes and syncs exceed the last release's by at most 5 %" counts
 
 # Only the tests that skip without any optional program can notice that one is missing. They are linked once, and repeated.
 without_each_program() {
@@ -77,4 +78,34 @@ vulnerabilities() {
 	[ -n "${GOVULNDB:-}" ] || not_run "GOVULNDB is not set; the public database is https://vuln.go.dev"
 	command -v govulncheck >/dev/null || go install "golang.org/x/vuln/cmd/govulncheck@$vuln_version"
 	each_module govulncheck -db "$GOVULNDB" ./...
+}
+
+counts() {
+	extract_last_release "$scratch/counted"
+	count_in "$scratch/counted" >"$scratch/counts-before"
+	count_in . >"$scratch/counts-now"
+	compare_counts "$scratch/counts-before" "$scratch/counts-now"
+}
+
+# count_in TREE: a line "NAME VALUE" for each count. On one thread, the order of goroutines varies least.
+count_in() {
+	local out
+	out=$(go test -C "$1" -v -cpu=1 "$root/.ci/testdata/counts_test.go") || fail "$out"
+	sed -n 's/^count //p' <<<"$out"
+}
+
+# compare_counts BEFORE NOW: a count that is missing or 0 was not measured, and fails too.
+compare_counts() {
+	[ -s "$1" ] || fail "nothing was counted"
+	awk '
+		BEGIN { printf "%-24s %12s %12s\n", "for each put", "last release", "now" }
+		FILENAME == ARGV[1] { now[$1] = $2; next }
+		{
+			verdict = ""
+			if (now[$1] > 1.05 * $2) verdict = "  TOO HIGH"
+			if (now[$1] <= 0 || $2 <= 0) verdict = "  NOT MEASURED"
+			if (verdict != "") failed = 1
+			printf "%-24s %12s %12s%s\n", $1, $2, now[$1], verdict
+		}
+		END { exit failed }' "$2" "$1"
 }
