@@ -3,6 +3,7 @@ package main
 import (
 	"fmt"
 	"math"
+	"slices"
 	"strings"
 )
 
@@ -13,8 +14,8 @@ type claim struct {
 	quotes     []quote
 }
 
-// quote takes a figure from the raw tables.
-type quote func([]record) (string, error)
+// quote takes a figure from the raw tables, and returns the row that has it.
+type quote func([]record) (string, record, error)
 
 // worstRound returns our advantage in the round in which it was least. A reader is likely to reproduce that one.
 func (r record) worstRound() (float64, error) {
@@ -42,34 +43,34 @@ func roundWith(round func(float64) float64, ratio float64) float64 {
 
 // timesBetter quotes a row's advantage in its worst round, rounded down.
 func timesBetter(area, work, peer string) quote {
-	return func(records []record) (string, error) {
+	return func(records []record) (string, record, error) {
 		r, err := selector{area, work, peer}.findOne(records)
 		if err != nil {
-			return "", err
+			return "", r, err
 		}
 		advantage, err := r.worstRound()
-		return formatRatio(roundWith(math.Floor, advantage)), err
+		return formatRatio(roundWith(math.Floor, advantage)), r, err
 	}
 }
 
 // timesCostlier quotes our cost over the peer's in the worst round, rounded up.
 func timesCostlier(area, work, peer string) quote {
-	return func(records []record) (string, error) {
+	return func(records []record) (string, record, error) {
 		r, err := selector{area, work, peer}.findOne(records)
 		if err != nil {
-			return "", err
+			return "", r, err
 		}
 		advantage, err := r.worstRound()
-		return formatRatio(roundWith(math.Ceil, 1/advantage)), err
+		return formatRatio(roundWith(math.Ceil, 1/advantage)), r, err
 	}
 }
 
 // timesStrongest quotes the worst round among the rows of one workload, and the first word of that row's peer.
 func timesStrongest(area, work string) quote {
-	return func(records []record) (string, error) {
+	return func(records []record) (string, record, error) {
 		r, least, err := selector{area, "^" + work + "$", ""}.findLeast(records, record.worstRound)
 		if err != nil {
-			return "", err
+			return "", r, err
 		}
 
 		name, _, _ := strings.Cut(r.peer, " ")
@@ -77,21 +78,21 @@ func timesStrongest(area, work string) quote {
 		if least < 1 {
 			text = "**" + text + "**"
 		}
-		return text, nil
+		return text, r, nil
 	}
 }
 
 func ourFigure(area, work, peer string) quote {
-	return func(records []record) (string, error) {
+	return func(records []record) (string, record, error) {
 		r, err := selector{area, work, peer}.findOne(records)
-		return r.ours, err
+		return r.ours, r, err
 	}
 }
 
 func peersFigure(area, work, peer string) quote {
-	return func(records []record) (string, error) {
+	return func(records []record) (string, record, error) {
 		r, err := selector{area, work, peer}.findOne(records)
-		return r.theirs, err
+		return r.theirs, r, err
 	}
 }
 
@@ -183,18 +184,22 @@ var readmeClaims = []claim{
 	},
 }
 
+// formatClaims dates each line by the oldest of its figures.
 func formatClaims(claims []claim, records []record) (string, error) {
-	table := formatHeader([]string{"part", "work", "measured on two cores, with the peer in the same run"})
+	table := formatHeader([]string{"part", "work", "measured on two cores, with the peer in the same run", "date"})
 	for _, c := range claims {
 		var figures []any
+		var dates []string
 		for _, quote := range c.quotes {
-			figure, err := quote(records)
+			figure, source, err := quote(records)
 			if err != nil {
 				return "", err
 			}
-			figures = append(figures, figure)
+
+			date, _, _ := strings.Cut(source.run, ",")
+			figures, dates = append(figures, figure), append(dates, date)
 		}
-		table += formatLine(c.part, c.work, fmt.Sprintf(c.comparison, figures...))
+		table += formatLine(c.part, c.work, fmt.Sprintf(c.comparison, figures...), slices.Min(dates))
 	}
 
 	return table, nil

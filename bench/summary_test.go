@@ -60,13 +60,14 @@ func TestClaimQuotesExactlyOneRow(t *testing.T) {
 		ratio:  "0.12 ×",
 		spread: "0.11–0.137 ×",
 		target: "≤ 0.2 ×",
+		run:    "2027-01-03, 3 rounds",
 	}
 
 	other, broken := a, a
 	other.work, broken.ours = "AAAA query", ""
 
 	got, err := formatClaims(claims, []record{other, a})
-	if err != nil || !strings.HasSuffix(got, "| dns | queries | 7.2 × CoreDNS |\n") {
+	if err != nil || !strings.HasSuffix(got, "| dns | queries | 7.2 × CoreDNS | 2027-01-03 |\n") {
 		t.Errorf("got %q, %v", got, err)
 	}
 
@@ -91,7 +92,7 @@ func TestClaimsRoundAgainstUs(t *testing.T) {
 		{timesCostlier, "≤ 2 ×", "1.81–1.83 ×", "1.9 ×"},
 		{timesBetter, "≤ 6000 ms", "5090–6000 ms", ""}, // it does not tell the peer's rounds
 	} {
-		got, err := tt.quote("a", "", "")([]record{{area: "a", ours: "1 s", target: tt.target, spread: tt.spread}})
+		got, _, err := tt.quote("a", "", "")([]record{{area: "a", ours: "1 s", target: tt.target, spread: tt.spread}})
 		if (err != nil) != (tt.want == "") || err == nil && got != tt.want {
 			t.Errorf("%s: got %q, %v; want %q", tt.spread, got, err, tt.want)
 		}
@@ -104,10 +105,10 @@ func TestClaimNamesTheStrongestPeer(t *testing.T) {
 		{area: "a", work: "put", peer: "fast 2.0", spread: "2.19–20 ×", target: "≥ 2 ×"},
 		{area: "a", work: "get", peer: "slow 1.0", spread: "1–1 ×", target: "≥ 2 ×"},
 	}
-	if got, err := timesStrongest("a", "put")(records); err != nil || got != "2.1 × fast" {
+	if got, _, err := timesStrongest("a", "put")(records); err != nil || got != "2.1 × fast" {
 		t.Errorf("got %q, %v", got, err)
 	}
-	if _, err := timesStrongest("a", "delete")(records); err == nil {
+	if _, _, err := timesStrongest("a", "delete")(records); err == nil {
 		t.Error("no error for a workload without rows")
 	}
 }
