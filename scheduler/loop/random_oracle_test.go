@@ -12,6 +12,7 @@ import (
 const (
 	nominateFor = 5 * time.Minute  // the default of Config.NominateFor
 	restAfter   = 45 * time.Second // longer than a backoff, a grace period, ConfirmWithin and LostAfter
+	seenAfter   = time.Second      // the oracle sees a victim at its call, which waits so long after a failed one
 )
 
 // promiseOracle checks a simulation against the scheduler's promises:
@@ -194,10 +195,27 @@ func (o *promiseOracle) checkPlacement(p *scheduler.Pod, plan []*scheduler.Pod) 
 		o.s.failf("%s is placed with too few of its gang", p.Key())
 	}
 
+	if !gang.Required {
+		return
+	}
+
+	isNear := func(member *scheduler.Pod) bool {
+		return o.s.sameDomain(gang.Within[len(gang.Within)-1], p.Node, member.Node)
+	}
+	isAway := func(member *scheduler.Pod) bool {
+		_, exists := o.s.nodes[member.Node]
+		return exists && !isNear(member)
+	}
+
+	// A lost node that returns can split a gang. Then a new member may join either part.
+	earlier := fewest.runningMembers(gangKey(p))
+	if slices.ContainsFunc(earlier, isNear) && slices.ContainsFunc(earlier, isAway) {
+		return
+	}
+
 	// A victim does not tie its gang to a domain.
 	for _, member := range most.with(inKeyOrder(o.last.doomed)...).runningMembers(gangKey(p)) {
-		_, exists := o.s.nodes[member.Node]
-		if gang.Required && exists && !o.s.sameDomain(gang.Within[len(gang.Within)-1], p.Node, member.Node) {
+		if isAway(member) {
 			o.s.failf("%s is placed away from %s of its gang", p.Key(), member.Name)
 		}
 	}
@@ -368,7 +386,7 @@ func (o *promiseOracle) checkEviction(victim *scheduler.Pod, e loop.Eviction) {
 	case last == nil || o.wasOvertaken(preemptor, last):
 	case at.Equal(last.at):
 		return
-	case !o.s.hasStuckPods() || at.Sub(last.at) < nominateFor:
+	case !o.s.hasStuckPods() || at.Sub(last.at) < nominateFor-seenAfter:
 		o.s.failf("promise 2: %s is evicted for %s, which has had %s", victim.Key(), preemptor, last.victim)
 	case last.attempts >= len(o.s.nodes):
 		o.s.failf("promise 2: %s has had more sets of victims than there are nodes", preemptor)
