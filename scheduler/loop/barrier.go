@@ -11,10 +11,12 @@ import (
 	"github.com/clusterparts/clusterparts/internal/watch"
 )
 
-// barrier tells when a watch has caught up with its store.
+// barrier tells when a watch has caught up with its store. Only passBarrier writes its times, under the loop's mu.
 type barrier struct {
-	await   func(context.Context) error
-	waiting []func() // guarded by the loop's mu
+	await       func(context.Context) error
+	waiting     []func()  // guarded by the loop's mu
+	pausedUntil time.Time // the next call of await waits, so that snapshots take only a share of the time
+	lateUntil   time.Time // a snapshot holds back events, and then the watch has to catch up
 }
 
 // afterWatch has f run under mu once a watch has delivered all that is stored now. The caller holds mu.
@@ -41,12 +43,14 @@ func (l *loop) resolveLater(b *barrier, isOpen func() bool, resolve func()) {
 
 // passBarrier serves all who wait with one call of await. Those who come during the call need another.
 func (l *loop) passBarrier(b *barrier) {
+	retry.Sleep(l.ctx, time.Until(b.pausedUntil))
 	l.mu.Lock()
 	served, began := len(b.waiting), time.Now()
+	b.lateUntil = began.Add(Never)
 	l.mu.Unlock()
 
 	err := b.await(l.ctx)
-	pause := min(4*time.Since(began), l.cfg.ConfirmWithin) // so that snapshots take only a share of the time
+	pause := min(4*time.Since(began), l.cfg.ConfirmWithin)
 	if l.ctx.Err() != nil {
 		return
 	}
@@ -57,15 +61,13 @@ func (l *loop) passBarrier(b *barrier) {
 
 	l.mu.Lock()
 	defer l.endChange()
+	b.pausedUntil, b.lateUntil = time.Now().Add(pause), time.Now().Add(pause/2)
 	for _, f := range b.waiting[:served] {
 		f()
 	}
 	b.waiting = slices.Delete(b.waiting, 0, served)
 	if len(b.waiting) > 0 {
-		l.wg.Go(func() {
-			retry.Sleep(l.ctx, pause)
-			l.passBarrier(b)
-		})
+		l.wg.Go(func() { l.passBarrier(b) })
 	}
 }
 

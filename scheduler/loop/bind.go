@@ -265,6 +265,7 @@ func (l *loop) scheduleRepeat(call *bindCall, isLeftToAwaitPods bool) {
 			case b.isOver(), eviction != nil && eviction.retryAt.IsZero(): // a call would race with Evict
 			case isLeftToAwaitPods:
 				l.closeAssumption(b.assumption)
+			case call.err == nil && time.Now().Before(l.podsBarrier.lateUntil): // a call would need the next snapshot
 			default:
 				binds = append(binds, b)
 			}

@@ -135,6 +135,7 @@ func (e Eviction) checkLocked() error {
 			if c.isUpdated { // but by values that are older than this call's write, so their fall is not its own
 				c.isUpdated = false
 				l.settleBudget(key)
+				c.isUpdated = d.doubtedBy != nil // they may show an earlier call, and then no further one comes
 			}
 		}
 	}

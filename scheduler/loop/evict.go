@@ -184,10 +184,6 @@ func (e Eviction) explain() string {
 
 // finishEviction records the outcome of a call. The caller holds mu.
 func (l *loop) finishEviction(e Eviction, err error) {
-	delay := l.cfg.ConfirmWithin // retry if the watch does not report the eviction
-	if err != nil {
-		delay = retryDelay
-	}
 	if err != nil && !errors.Is(err, ErrOutdated) {
 		l.cfg.Logger.Warn("pod not evicted", "pod", e.Pod.String(), "node", e.Node, "error", err)
 	}
@@ -200,7 +196,7 @@ func (l *loop) finishEviction(e Eviction, err error) {
 	if err == nil || e.attempt.repeats > 0 {
 		e.attempt.repeats++
 	}
-	e.attempt.retryAt = time.Now().Add(delay)
+	e.attempt.retryAt = time.Now().Add(l.cfg.ConfirmWithin) // retry if the watch does not report the eviction
 	l.reviewNode(e.Node)
 	l.endCall(e.attempt, err)
 	if gang := e.attempt.gang; gang != nil {
@@ -212,6 +208,7 @@ func (l *loop) finishEviction(e Eviction, err error) {
 	}
 
 	if err != nil {
+		e.attempt.retryAt = time.Now().Add(retryDelay)
 		l.reconsiderVictim(e.Pod)
 	}
 }
