@@ -1,8 +1,11 @@
 package loop
 
 import (
+	"context"
 	"errors"
+	"iter"
 	"maps"
+	"reflect"
 	"slices"
 
 	"github.com/clusterparts/clusterparts"
@@ -12,7 +15,7 @@ import (
 // budgetAccount holds the evictions that the observed value of a budget may not reflect yet. The State forgets its
 // charges whenever a budget is set, but the new value may be older than those evictions. The loop's mu guards it.
 type budgetAccount struct {
-	observed scheduler.Budget
+	observed budgetValue
 	charges  []*charge // oldest first
 	falls    int       // how far Allowed has fallen for calls that are still under way
 }
@@ -35,7 +38,28 @@ type charge struct {
 	isExpiring bool
 }
 
-func (l *loop) onBudgetSet(b scheduler.Budget) error {
+// budgetValue is a budget with what tells a write from a snapshot that only repeats the last one.
+type budgetValue struct {
+	scheduler.Budget
+	revision   uint64
+	inSnapshot bool
+}
+
+func (l *loop) watchBudgets(ctx context.Context) iter.Seq2[clusterparts.Event[budgetValue], error] {
+	return func(yield func(clusterparts.Event[budgetValue], error) bool) {
+		inSnapshot := true
+		for ev, err := range l.cfg.Budgets(ctx) {
+			inSnapshot = ev.Op == clusterparts.Reset || inSnapshot && ev.Op != clusterparts.Synced
+			v := budgetValue{ev.Value, ev.Revision, inSnapshot}
+			if !yield(clusterparts.Event[budgetValue]{Op: ev.Op, Key: ev.Key, Value: v, Revision: ev.Revision}, err) {
+				return
+			}
+		}
+	}
+}
+
+func (l *loop) onBudgetSet(v budgetValue) error {
+	b := v.Budget
 	if b.Validate() != nil {
 		return l.state.SetBudget(b) // counts the rejection
 	}
@@ -44,6 +68,11 @@ func (l *loop) onBudgetSet(b scheduler.Budget) error {
 	if account == nil {
 		account = &budgetAccount{}
 		l.budgets[b.Key()] = account
+	}
+
+	// A repeated value shows no eviction. Otherwise a budget that nobody writes any more would empty a node.
+	if v.inSnapshot && v.revision == account.observed.revision && reflect.DeepEqual(b, account.observed.Budget) {
+		return nil
 	}
 
 	if account.observed.Selector.String() != b.Selector.String() { // it may select pods whose calls have begun
@@ -62,7 +91,7 @@ func (l *loop) onBudgetSet(b scheduler.Budget) error {
 	account.falls += max(int(account.observed.Allowed-b.Allowed)-listed, 0)
 
 	b.Disrupted = slices.Clip(slices.Clone(b.Disrupted))
-	account.observed = b
+	account.observed = budgetValue{Budget: b, revision: v.revision}
 	for _, c := range account.charges {
 		c.isUpdated = true
 	}
@@ -100,7 +129,7 @@ func (l *loop) settleBudget(key string) {
 
 	account.charges = slices.DeleteFunc(account.charges, func(c *charge) bool { return l.endCharge(account, c) })
 	var calling, failed []scheduler.PodRef
-	left := account.observed
+	left := account.observed.Budget
 	calls := 0
 	for _, c := range account.charges {
 		if c.isCalling && c.isUpdated && !c.isStored {

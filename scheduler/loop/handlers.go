@@ -21,7 +21,9 @@ func (l *loop) followInputs() {
 	follow(l, "claim", l.cfg.Claims, l.onClaimSet, l.onClaimDeleted)
 	follow(l, "storage class", l.cfg.StorageClasses, l.state.SetStorageClass, l.state.DeleteStorageClass)
 	follow(l, "gang", l.cfg.Gangs, l.onGangSet, l.onGangDeleted)
-	l.budgetsBarrier = follow(l, "budget", l.cfg.Budgets, l.onBudgetSet, l.onBudgetDeleted)
+	if l.cfg.Budgets != nil {
+		l.budgetsBarrier = follow(l, "budget", l.watchBudgets, l.onBudgetSet, l.onBudgetDeleted)
+	}
 	l.volumesBarrier = follow(l, "volume", l.cfg.Volumes, l.onVolumeSet, l.onVolumeDeleted)
 	l.podsBarrier = follow(l, "pod", l.cfg.Pods, l.onPodSet, l.onPodDeleted)
 	if l.cfg.AwaitPods != nil {

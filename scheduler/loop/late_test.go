@@ -225,6 +225,27 @@ func TestDrainGoesOnWithAnUnchangedBudget(t *testing.T) {
 	}
 }
 
+// Only one successor has room, so only one more pod may go. The loop lists the budget again on the way.
+func TestBudgetThatNobodyWritesEmptiesNoNode(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := &gangCluster{}
+		drain := scheduler.Taint{Key: "node.kubernetes.io/unschedulable", Effect: scheduler.NoExecute}
+		c.nodes.Put("n", scheduler.Node{Name: "n", Taints: []scheduler.Taint{drain}}, 0)
+		c.putNode("spare", 1)
+		for i := range 10 {
+			c.put(scheduler.Pod{Name: fmt.Sprint("p", i), Node: "n"}, 1)
+		}
+		c.allow(2)
+
+		runLoop(t, c.syncedConfig(), func() {
+			advanceTime(10 * time.Minute)
+			if got := c.evicted(); len(got) != 3 {
+				t.Errorf("evicted %q, want 3 pods", got)
+			}
+		})
+	})
+}
+
 // The budget comes to allow one eviction while the first one is under way, and does not show that one.
 func TestBudgetThatChangesDuringACallStaysCharged(t *testing.T) {
 	for name, prepare := range map[string]func(*gangCluster){
