@@ -72,12 +72,16 @@ func TestNewLeaderKeepsTheSpreadOfADrain(t *testing.T) {
 	var (
 		writer    atomic.Pointer[cluster.Node]
 		isStalled atomic.Bool
+		resumed   chan struct{}
 	)
 	tune := func(p *cluster.Parts) {
 		p.Scheduler.Bind = func(ctx context.Context, to scheduler.Placement) error {
 			if isStalled.Load() {
-				<-ctx.Done()
-				return ctx.Err()
+				select {
+				case <-ctx.Done():
+					return ctx.Err()
+				case <-resumed: // the next leader can begin before Close has returned
+				}
 			}
 			_, err := writer.Load().Pods.Bind(ctx, to)
 			return err
@@ -89,13 +93,14 @@ func TestNewLeaderKeepsTheSpreadOfADrain(t *testing.T) {
 		writer.Store(n)
 		s.rollOut(n, "default/web", set)
 
+		resumed = make(chan struct{})
 		isStalled.Store(true)
 		drained := make(chan error)
 		go func() { drained <- s.drainWithin(2*time.Minute, n, "n5") }()
 		time.Sleep(time.Second)
 
 		check(t, s.Node(n.Leader()).Close()) // it leaves successors without a node
-		isStalled.Store(false)
+		close(resumed)
 		check(t, <-drained)
 		time.Sleep(time.Minute)
 		s.expectZones(zones, map[string]int{"a": 6, "b": 6, "c": 6})
