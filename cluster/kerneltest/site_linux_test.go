@@ -14,6 +14,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
@@ -183,9 +184,14 @@ func (s *site) nodeConfig(name string) cluster.Config {
 func (s *site) startNodes(names ...string) {
 	s.Helper()
 	for _, name := range names {
-		n, err := cluster.Open(s.nodeConfig(name))
-		s.must(err)
-		s.nodes[name] = n
+		// A child that another test forks has all sockets of this process until its exec, also those of a closed node.
+		s.eventually("the ports of "+name+" are free", func() (err error) {
+			s.nodes[name], err = cluster.Open(s.nodeConfig(name))
+			if !errors.Is(err, syscall.EADDRINUSE) {
+				s.must(err)
+			}
+			return err
+		})
 	}
 
 	for _, name := range names {
