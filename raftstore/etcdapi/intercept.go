@@ -15,6 +15,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -77,10 +78,7 @@ const maxBulkBytes = 128 << 20
 // deadline, so that the error reaches the client.
 func pauseBeforeRejecting(ctx context.Context) {
 	deadline, _ := ctx.Deadline()
-	select {
-	case <-time.After(min(100*time.Millisecond, time.Until(deadline)/2)):
-	case <-ctx.Done():
-	}
+	retry.Sleep(ctx, min(100*time.Millisecond, time.Until(deadline)/2))
 }
 
 // bulkSize returns the size of a large write, and 0 for any other request. Small writes and locks must get through.
