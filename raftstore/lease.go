@@ -115,8 +115,10 @@ func (s *Store) grantLeaseTo(
 		return LeaseInfo{}, err
 	}
 
-	stopRenewing := s.renewWhileGranting(id, ttl)
-	defer stopRenewing()
+	if _, isTaken := s.node.fsm.View().Lease(int64(id)); !isTaken { // otherwise it may be somebody else's
+		stopRenewing := renewWhileGranting(s, id, ttl)
+		defer stopRenewing()
+	}
 
 	op := mvcc.EncodeGrant(int64(id), uint64(ttl), owner)
 	if _, err := s.writes.proposeEncoded(ctx, proposal{Work: leaseWork, ticket: ticket}, op); err != nil {
@@ -128,20 +130,19 @@ func (s *Store) grantLeaseTo(
 
 // renewWhileGranting keeps a lease alive until its grant returns. The leader counts from when it applies the grant, and
 // a replica with a slow disk may apply it more than a TTL later.
-func (s *Store) renewWhileGranting(id LeaseID, ttl time.Duration) (stop func()) {
-	if _, isTaken := s.node.fsm.View().Lease(int64(id)); isTaken { // it may be somebody else's
-		return func() {}
-	}
+func renewWhileGranting(h host, id LeaseID, ttl time.Duration) (stop func()) {
+	life := h.lifecycle()
+	period := max(ttl/3, h.retryPause()) // the store raises a short TTL
 
 	ctx, cancel := context.WithCancel(context.Background())
 	renew := func() {
-		for ctx.Err() == nil && !s.life.isStopping() {
-			_, _ = s.KeepAlive(ctx, id) // the leader may not have the lease yet
-			_ = s.life.sleepUnlessStopped(ctx, ttl/3)
+		for ctx.Err() == nil && !life.isStopping() {
+			_, _ = h.KeepAlive(ctx, id) // the leader may not have the lease yet
+			_ = life.sleepUnlessStopped(ctx, period)
 		}
 	}
 
-	timer := time.AfterFunc(ttl/3, func() { s.life.goUnlessStopping(renew) })
+	timer := time.AfterFunc(period, func() { life.goUnlessStopping(renew) })
 	return func() {
 		timer.Stop()
 		cancel()

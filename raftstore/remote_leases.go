@@ -52,6 +52,10 @@ func (r *Remote) requestGrant(ctx context.Context, id LeaseID, ttl time.Duration
 
 	if id == 0 {
 		id = newLeaseID() // here, so that all copies of the call have the same
+
+		// A server that gets a second copy finds the ID taken, and only the client knows that the lease is its own.
+		stopRenewing := renewWhileGranting(r, id, ttl)
+		defer stopRenewing()
 	}
 
 	request := newRequest(callGrant)

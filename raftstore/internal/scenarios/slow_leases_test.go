@@ -95,6 +95,35 @@ func TestLockOnALaggingFollower(t *testing.T) {
 	})
 }
 
+// The next server has the lease already, and so cannot tell that it is the caller's.
+func TestGrantOnSlowDisksOutlivesItsServer(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := raftstoretest.New(t, 3)
+		leader := c.Leader()
+		c.Delay("client", leader.Stats().Name, 50*time.Millisecond) // so that the client prefers a follower
+		remote, err := storeclient.Open(storeclient.Config{
+			Servers: []string{c.Addr(c.Follower().Stats().Name)}, Network: c.Network("client"),
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer remote.Close()
+
+		for _, name := range c.Names() {
+			c.SlowDisk(name, 6*time.Second)
+		}
+
+		var holder sync.WaitGroup
+		holder.Go(func() { checkLocks(t, map[string]locker{"client": remote}) })
+		c.Until("the leader has the lease", func() bool {
+			leases, _ := leader.Leases(t.Context())
+			return len(leases) > 0
+		})
+		c.Kill(remote.Stats().Server)
+		holder.Wait()
+	})
+}
+
 func TestRestartOnSlowDisks(t *testing.T) {
 	for _, delay := range []time.Duration{time.Second, 2 * time.Second, 4 * time.Second, 8 * time.Second} {
 		t.Run(fmt.Sprint(delay), func(t *testing.T) {
