@@ -79,7 +79,7 @@ func PageBy[T any](c *Cache[T], index, value, after string, limit int) []Row[T] 
 	return typedEntries[T](c.core.by(index, value, after+"\x00", limit))
 }
 
-// Revision returns the revision that the cache has reached.
+// Revision returns the revision that the cache has reached. No row that was read before the call is newer.
 func (c *Cache[T]) Revision() raftstore.Revision { return c.core.revision() }
 
 // WaitRevision waits until the cache has reached r. WaitRevision fails with ctx's error or with the reason that the

@@ -32,6 +32,9 @@ type cacheCore struct {
 	values  []indexValue // of the pending changes
 	resets  uint64
 
+	// applying is held from a revision's first row until reached has it, so that no row is newer than revision says.
+	applying sync.Mutex
+
 	mu      sync.RWMutex
 	rows    map[string]*entry    // all of one revision
 	sorted  sortedEntries        // the same rows
@@ -218,6 +221,9 @@ func (c *cacheCore) appendVanished(snapshot []change, rev raftstore.Revision) []
 
 // applyRevision atomically applies the changes up to rev.
 func (c *cacheCore) applyRevision(changes []change, rev raftstore.Revision) {
+	c.applying.Lock()
+	defer c.applying.Unlock()
+
 	c.mu.Lock()
 	if len(c.rows) == 0 {
 		c.rows = make(map[string]*entry, len(changes))
@@ -376,12 +382,15 @@ func (c *cacheCore) by(index, value, from string, limit int) []version {
 }
 
 func (c *cacheCore) revision() raftstore.Revision {
+	c.applying.Lock()
+	defer c.applying.Unlock()
+
 	rev, _ := c.reached.Get()
 	return rev
 }
 
 func (c *cacheCore) waitRevision(ctx context.Context, r raftstore.Revision) error {
-	if c.revision() < r {
+	if reached, _ := c.reached.Get(); reached < r {
 		// If r changed only other tables, the store would report it only at its next periodic progress.
 		chans.Signal(c.progress)
 	}

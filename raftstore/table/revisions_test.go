@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"runtime"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -217,4 +218,40 @@ func TestAlsoPanics(t *testing.T) {
 	if err == nil || !strings.Contains(err.Error(), "panic") {
 		t.Error(err)
 	}
+}
+
+// A reader can see the rows of a large revision while the cache still publishes its events.
+func TestCacheRevisionIsNotBehindItsRows(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx := t.Context()
+		s := raftstoretest.New(t, 1).Leader()
+		tab := New[pod](s, "/pods/")
+		cache, err := OpenCache(ctx, tab)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer cache.Close()
+
+		putRows := func(tx *raftstore.Tx) (err error) {
+			for i := range 1000 {
+				err = errors.Join(err, tab.PutTx(tx, fmt.Sprint(i), pod{}))
+			}
+			return err
+		}
+
+		for range 20 {
+			before := cache.Revision()
+			if _, err := s.Update(ctx, putRows); err != nil {
+				t.Fatal(err)
+			}
+
+			row, _ := cache.Get("0")
+			for ; row.Revision <= before; row, _ = cache.Get("0") {
+				runtime.Gosched()
+			}
+			if rev := cache.Revision(); rev < row.Revision {
+				t.Fatalf("the cache is at %d, and has a row of %d", rev, row.Revision)
+			}
+		}
+	})
 }
