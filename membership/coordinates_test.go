@@ -110,20 +110,27 @@ func TestNewMemberFindsNeighbours(t *testing.T) {
 	}
 
 	old := make([]*coordinateMap, n)
-	for i := range old {
-		old[i] = newCoordinateMap(strconv.Itoa(i))
-	}
+	settle := func() {
+		for i := range old {
+			old[i] = newCoordinateMap(strconv.Itoa(i))
+		}
 
-	for range 150 {
-		for i, x := range old {
-			if j := r.IntN(n); j != i {
-				ask(x, i, j, old[j])
+		for range 150 {
+			for i, x := range old {
+				if j := r.IntN(n); j != i {
+					ask(x, i, j, old[j])
+				}
 			}
 		}
 	}
 
 	wrong := 0
-	for range runs {
+	for run := range runs {
+		// Vivaldi starts in random directions, and about one cluster in a thousand settles badly.
+		if run%4 == 0 {
+			settle()
+		}
+
 		late := newCoordinateMap(strconv.Itoa(n))
 		for i, x := range old {
 			late.applyReport(strconv.Itoa(i), x.ownCoordinate())
