@@ -8,7 +8,7 @@ import (
 
 // BundleVersion and Channel name the release of the Gateway API whose fields and defaults this package has.
 const (
-	BundleVersion = "v1.6.3"
+	BundleVersion = "v1.7.1"
 	Channel       = "experimental"
 )
 
@@ -40,6 +40,7 @@ func listenerDefaults() []publishedDefault {
 			"allowedRoutes.namespaces.from", `"Same"`,
 			"allowedRoutes.kinds[].group", `"`+GatewayGroup+`"`,
 			"tls.mode", `"Terminate"`),
+		referenceDefaults("spec.listeners[].filters.requests[].externalAuth.backendRef", "", "Service"),
 		referenceDefaults("spec.listeners[].tls.certificateRefs[]", "", "Secret"),
 		pendingDefaults("Accepted", "Programmed"),
 		defaultsAt("status.listeners[].supportedKinds[]", "group", `"`+GatewayGroup+`"`),
@@ -74,7 +75,8 @@ func requestDefaults(ofFilter ...string) []publishedDefault {
 	all := defaultsAt("spec.rules[]",
 		"matches[].headers[].type", `"Exact"`,
 		"sessionPersistence.type", `"Cookie"`,
-		"sessionPersistence.cookieConfig.lifetimeType", `"Session"`)
+		"sessionPersistence.cookie.path", `"/"`,
+		"sessionPersistence.cookie.lifetimeType", `"Session"`)
 
 	for _, at := range [...]string{"spec.rules[].filters[]", "spec.rules[].backendRefs[].filters[]"} {
 		all = slices.Concat(all,

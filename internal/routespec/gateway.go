@@ -183,6 +183,10 @@ type Listener struct {
 		Namespaces NamespaceFilter `json:"namespaces"`
 		Kinds      []AllowedKind   `json:"kinds"`
 	} `json:"allowedRoutes"`
+	// Filters are not checked, because a listener that has one answers every request with an error.
+	Filters struct {
+		Requests []manifest.Unread `json:"requests"`
+	} `json:"filters"`
 }
 
 func validateListeners(f Field, listeners []Listener) {

@@ -205,42 +205,83 @@ func (s *Retry) validate(f Field) {
 		f.Child("codes").element(i).checkRange(code, 400, 599)
 	}
 	requireDistinct(f.Child("codes"), s.Codes, "value", func(code int32) int32 { return code })
-	defaultPointer(&s.Attempts, 2)
-	f.Child("attempts").checkRange(*s.Attempts, 1, math.MaxInt32)
+	defaultPointer(&s.Attempts, 2) // Gateway API 1.7 has 1, which would change the routes that are stored
+	f.Child("attempts").checkRange(*s.Attempts, 0, math.MaxInt32)
 }
 
 type SessionPersistence struct {
-	SessionName     string    `json:"sessionName"`
-	AbsoluteTimeout *Duration `json:"absoluteTimeout"`
-	Type            NonEmpty  `json:"type"`
-	CookieConfig    *struct {
+	AbsoluteTimeout *Duration      `json:"absoluteTimeout"`
+	Type            NonEmpty       `json:"type"`
+	Cookie          *SessionCookie `json:"cookie"`
+	Header          *struct {
+		Name HeaderName `json:"name"`
+	} `json:"header"`
+
+	// Gateway API 1.6 has these two in place of Cookie and Header. Validation copies them into Cookie.
+	SessionName  string `json:"sessionName"`
+	CookieConfig *struct {
 		LifetimeType NonEmpty `json:"lifetimeType"`
 	} `json:"cookieConfig"`
 }
 
-// IsPermanent reports whether the session's cookie survives the browser's session.
-func (s *SessionPersistence) IsPermanent() bool {
-	return s.CookieConfig != nil && s.CookieConfig.LifetimeType == "Permanent"
+// SessionCookie describes the cookie of a session.
+type SessionCookie struct {
+	Name         string   `json:"name"`
+	Path         string   `json:"path"`
+	LifetimeType NonEmpty `json:"lifetimeType"`
+}
+
+// IsPermanent reports whether the cookie survives the browser's session.
+func (c *SessionCookie) IsPermanent() bool { return c.LifetimeType == "Permanent" }
+
+func (c *SessionCookie) validate(f Field) {
+	f.Child("name").Check(checkSessionName(c.Name))
+	f.Child("path").Check(checkLength(c.Path, 0, 1024))
+	f.Child("path").Check(checkPattern(c.Path, cookiePathPattern, `printable ASCII without ";"`))
+	defaultEnum(f.Child("lifetimeType"), &c.LifetimeType, "Session", "Permanent")
+}
+
+var cookiePathPattern = regexp.MustCompile(`^[ -:<-~]*$`)
+
+func checkSessionName(name string) string {
+	if name == "" {
+		return ""
+	}
+	return cmp.Or(checkLength(name, 1, 256), checkToken(name))
 }
 
 func (s *SessionPersistence) validate(f Field) {
 	defaultEnum(f.Child("type"), &s.Type, "Cookie", "Header")
-	if s.SessionName != "" {
-		reason := checkLength(s.SessionName, 1, 128)
-		if reason == "" {
-			reason = checkToken(s.SessionName)
+	if s.Header != nil {
+		f.requireExactlyIf("header", true, string(s.Type), "Header")
+	}
+
+	if s.Cookie == nil {
+		s.Cookie = s.validateOlderFields(f)
+	} else {
+		f.requireExactlyIf("cookie", true, string(s.Type), "Cookie")
+		s.Cookie.validate(f.Child("cookie"))
+		if s.SessionName != "" || s.CookieConfig != nil {
+			f.Child("cookie").Refuse("is not allowed beside sessionName or cookieConfig")
 		}
-		f.Child("sessionName").Check(reason)
 	}
 
-	if s.CookieConfig != nil {
-		f.requireExactlyIf("cookieConfig", true, string(s.Type), "Cookie")
-		defaultEnum(f.Child("cookieConfig.lifetimeType"), &s.CookieConfig.LifetimeType, "Session", "Permanent")
-	}
-
-	if s.IsPermanent() && s.AbsoluteTimeout.OrZero() == 0 {
+	if s.Cookie.IsPermanent() && s.AbsoluteTimeout.OrZero() == 0 {
 		f.Child("absoluteTimeout").Refuse("is required for a Permanent cookie, and must not be 0")
 	}
+}
+
+// validateOlderFields returns the cookie that SessionName and CookieConfig describe.
+func (s *SessionPersistence) validateOlderFields(f Field) *SessionCookie {
+	f.Child("sessionName").Check(checkSessionName(s.SessionName))
+	cookie := &SessionCookie{Name: s.SessionName}
+	if s.CookieConfig != nil {
+		f.requireExactlyIf("cookieConfig", true, string(s.Type), "Cookie")
+		cookie.LifetimeType = s.CookieConfig.LifetimeType
+	}
+
+	defaultEnum(f.Child("cookieConfig.lifetimeType"), &cookie.LifetimeType, "Session", "Permanent")
+	return cookie
 }
 
 type GRPCRoute struct {

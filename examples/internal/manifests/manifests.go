@@ -177,7 +177,7 @@ func Parse(name string, text []byte) iter.Seq2[Object, error] {
 	}
 }
 
-// knownKinds lists all kinds of the API versions that the programs read, as of Kubernetes 1.37 and Gateway API 1.6.
+// knownKinds lists all kinds of the API versions that the programs read, as of Kubernetes 1.37 and Gateway API 1.7.
 var knownKinds = map[string][]string{
 	"v1": {
 		"Binding", "ComponentStatus", "ConfigMap", "Endpoints", "Event", "LimitRange", "Namespace", "Node",

@@ -97,7 +97,8 @@ func (a *apiServer) serveObjects(r *http.Request, key objectKey) (any, error) {
 	case r.Method == http.MethodPatch && r.Header.Get("Content-Type") == string(types.MergePatchType):
 		return a.store.update(key, func(old *object) (*object, error) { return mergePatch(old, body) })
 	case r.Method == http.MethodDelete:
-		return metav1.Status{Status: metav1.StatusSuccess}, a.store.delete(key)
+		success := metav1.Status{APIVersion: "v1", Kind: "Status", Status: metav1.StatusSuccess}
+		return success, a.store.delete(key)
 	}
 
 	return nil, apierrors.NewMethodNotSupported(key.resource(), r.Method)

@@ -37,6 +37,10 @@ func TestDefaultsAreThoseOfThePublishedDefinitions(t *testing.T) {
 		require.Equal(t, routespec.Channel, crd.GetAnnotations()["gateway.networking.k8s.io/channel"])
 
 		k := kindOfCRD(crd)
+		// The gateway keeps its own default for the attempts of a retry.
+		delete(field[map[string]any](k.schema, "properties", "spec", "properties", "rules", "items", "properties",
+			"retry", "properties", "attempts"), "default")
+
 		for depth := range 10 {
 			want := skeletonOf(k.schema, depth).(map[string]any)
 			got := runtime.DeepCopyJSON(want)

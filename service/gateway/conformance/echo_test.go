@@ -19,9 +19,9 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/metadata"
 	corev1 "k8s.io/api/core/v1"
-	"sigs.k8s.io/gateway-api/conformance/echo-basic/grpcechoserver"
-	"sigs.k8s.io/gateway-api/conformance/echo-basic/tcpserver"
-	"sigs.k8s.io/gateway-api/conformance/echo-basic/udpechoserver"
+	"sigs.k8s.io/gateway-api-conformance-images/echo-basic/grpcechoserver"
+	"sigs.k8s.io/gateway-api-conformance-images/echo-basic/tcpserver"
+	"sigs.k8s.io/gateway-api-conformance-images/echo-basic/udpechoserver"
 )
 
 // The ports of the suite's images.
@@ -82,8 +82,12 @@ func startEchoPod(pod *corev1.Pod, files map[string][]byte) (*echoPod, error) {
 		err = e.listenUDP(udpPort, e.answerDatagram)
 	case env["GRPC_ECHO_SERVER"] != "":
 		err = e.listenTCP(plainPort, nil, e.serveGRPC)
+		if secure != nil {
+			secure.NextProtos = []string{"h2"}
+			err = errors.Join(err, e.listenTCP(tlsPort, secure, e.serveGRPC))
+		}
 	case env["TCP_ECHO_SERVER"] != "":
-		err = e.listenTCP(plainPort, nil, e.serveLines)
+		err = e.listenTCP(cmp.Or(env["TCP_PORT"], plainPort), nil, e.serveLines)
 		if secure != nil {
 			err = errors.Join(err, e.listenTCP(tlsPort, secure, e.serveLines))
 		}

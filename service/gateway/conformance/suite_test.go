@@ -39,6 +39,7 @@ func TestConformance(t *testing.T) {
 			suite.GatewayTCPConformanceProfileName, suite.GatewayUDPConformanceProfileName,
 		},
 		SupportedFeatures: sets.List(claimedFeatures()),
+		SkipTests:         statusWriterTests,
 		UsableNetworkAddresses: []gatewayv1.GatewaySpecAddress{
 			{Type: new(gatewayv1.IPAddressType), Value: usableAddress},
 		},
@@ -62,11 +63,30 @@ func TestConformance(t *testing.T) {
 	conformance.RunConformanceWithOptions(t, options)
 }
 
-// claimedFeatures are all of a gateway's but GatewayInfrastructure, whose tests look for a Pod, Service or
-// ServiceAccount made for each Gateway. A library makes none.
+// statusWriterTests check that a write of status keeps the entries of other controllers. That is up to the program
+// that has a client of Kubernetes, so here they would test only the harness.
+var statusWriterTests = []string{
+	tests.BackendTLSPolicyPreserveForeignStatus.ShortName,
+	tests.GatewayPreserveForeignConditions.ShortName,
+	tests.HTTPRoutePreserveForeignStatus.ShortName,
+}
+
+// unsupportedFeatures are those of a gateway that are not claimed. The README has the reasons.
+var unsupportedFeatures = []features.FeatureName{
+	features.SupportGatewayInfrastructure,
+	features.SupportClusterTrustBundle,
+	features.SupportGatewayAddressRoutability,
+	features.SupportGatewayAddressRoutabilityCluster,
+	features.SupportGatewayListenerFilters,
+	features.SupportGatewayRouteHostnameIntersectionPrecedence,
+	features.SupportHTTPRouteExternalAuth,
+	features.SupportHTTPRouteExternalAuthForwardBody,
+	features.SupportHTTPRouteExternalAuthHTTP,
+}
+
 func claimedFeatures() suite.FeaturesSet {
 	mesh := features.SetsToNamesSet(features.MeshCoreFeatures, features.MeshExtendedFeatures)
-	return features.SetsToNamesSet(features.AllFeatures).Difference(mesh).Delete(features.SupportGatewayInfrastructure)
+	return features.SetsToNamesSet(features.AllFeatures).Difference(mesh).Delete(unsupportedFeatures...)
 }
 
 // checkAdvertisedFeatures compares the GatewayClass's status with what is tested here. The API asks for sorted names.
@@ -94,8 +114,7 @@ func requireAllTestsRun(t *testing.T, options *suite.ConformanceOptions) {
 		var missing []string
 		wanted := 0
 		for _, test := range tests.ConformanceTests {
-			if slices.Contains(test.Features, features.SupportMesh) ||
-				slices.Contains(test.Features, features.SupportGatewayInfrastructure) {
+			if !claimedFeatures().HasAll(test.Features...) || slices.Contains(statusWriterTests, test.ShortName) {
 				continue
 			}
 			wanted++

@@ -19,14 +19,14 @@
 // # What is read
 //
 // GatewayClass, Gateway, ListenerSet, HTTPRoute, GRPCRoute, TLSRoute, TCPRoute, UDPRoute, ReferenceGrant and
-// BackendTLSPolicy of Gateway API 1.6, in both channels; Ingress and IngressClass; and the Secrets, ConfigMaps and
-// Namespaces that those objects refer to.
+// BackendTLSPolicy of Gateway API 1.7, in both channels; Ingress and IngressClass; and the Secrets, ConfigMaps and
+// Namespaces that those objects refer to. An address with a routability is invalid. A retry has 2 attempts by default.
 //
 // An invalid object affects no other object, and its last valid value stays in use. A field is never dropped silently:
 //
 //   - A rule with an ExtensionRef or ExternalAuth filter answers 500, and its route's status says so. The same holds
-//     for the share of a backendRef with any filter but those for headers and URLRewrite. Use Options.ExtendRoute for
-//     authentication.
+//     for the share of a backendRef with any filter but those for headers and URLRewrite, and for the routes of a
+//     listener with filters. Use Options.ExtendRoute for authentication.
 //   - TLS options, the labels and annotations in spec.infrastructure, and sessionPersistence by header are named in
 //     [Controller.Warnings], and the object is served without them.
 //   - No request that another controller would have checked reaches a backend unchecked. Most annotations of

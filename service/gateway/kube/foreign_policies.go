@@ -137,7 +137,7 @@ func (t *translator) policiesOn(id objectID, labels map[string]string, section s
 func (t *translator) policiesAbove(listeners []*listenerState) (refusals []*refusal) {
 	for _, l := range listeners {
 		g := l.owner.gateway
-		refusals = slices.Concat(refusals, l.owner.refusals,
+		refusals = slices.Concat(refusals, l.refusals, l.owner.refusals,
 			t.policiesOn(l.owner.objectID, l.owner.labels, string(l.spec.Name)),
 			t.policiesOn(g.objectID, g.labels, ""),
 			t.policiesOn(objectID{kindGatewayClass, "", string(g.spec.GatewayClassName)}, nil, ""))

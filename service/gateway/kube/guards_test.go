@@ -255,6 +255,24 @@ func TestOperatorWaivesAndApplicationHandles(t *testing.T) {
 		"!warning Ingress default/basic")
 }
 
+func TestFiltersOfAListenerFailClosed(t *testing.T) {
+	gatewayWith := func(filters string) string {
+		return gatewayDocument("gw", "listeners: [{name: open, port: 80, protocol: HTTP}, "+
+			"{name: inner, port: 81, protocol: HTTP, filters: {requests: ["+filters+"]}}]")
+	}
+
+	b := newTestbed(t, Options{})
+	b.startServices("a")
+	b.apply(gatewayWith("") +
+		document("HTTPRoute open", "parentRefs: [{name: gw, sectionName: open}], "+backendRules("a")) +
+		document("HTTPRoute inner", "parentRefs: [{name: gw, sectionName: inner}], "+backendRules("a")))
+	b.expectAnswers("http://x/ => a", "http://x:81/ => a")
+
+	b.apply(gatewayWith("{type: ExternalAuth, externalAuth: {protocol: HTTP, backendRef: {name: a, port: 80}}}"))
+	b.expectAnswers("http://x/ => a", "http://x:81/ => 500")
+	b.expectFacts("inner>gw Accepted=False UnsupportedValue")
+}
+
 func TestForeignPoliciesAndAnnotationsOfRoutesFailClosed(t *testing.T) {
 	policy := func(kind, name, spec string) string {
 		kind, group, _ := strings.Cut(kind, ".")

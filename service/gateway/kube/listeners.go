@@ -17,6 +17,8 @@ type listenerState struct {
 	kinds []string // of the routes that it takes
 	tls   *gateway.ServerTLS
 
+	refusals []*refusal // by its filters, of all its routes
+
 	conflict   *problem // with another listener
 	rejection  *problem // other reasons why it is not accepted
 	unusable   *problem // why it cannot be served although it is accepted
@@ -52,6 +54,10 @@ func (t *translator) translateListeners(owner *parent, specs []routespec.Listene
 			l.rejection = problemf("UnsupportedProtocol", "protocol is %s; must be HTTP, HTTPS, TLS, TCP or UDP",
 				l.spec.Protocol)
 			continue
+		}
+
+		if len(l.spec.Filters.Requests) > 0 {
+			l.refusals = []*refusal{{source: owner.object, path: path + ".filters", reason: "are not supported"}}
 		}
 
 		supported = append(supported, l)

@@ -178,7 +178,7 @@ var schemas = map[string]kindSchema{
 func Kinds() []string { return slices.Sorted(maps.Keys(schemas)) }
 
 // Decode strictly decodes one JSON manifest, and applies the defaults and the validation of the API server. Decode
-// reads every API version that Gateway API 1.6 serves, with the fields of the experimental channel. The manifest's
+// reads every API version that Gateway API 1.7 serves, with the fields of the experimental channel. The manifest's
 // status is not read.
 //
 // An object of another kind is taken as a foreign policy if its spec.targetRef, targetRefs or targetSelectors lead to a

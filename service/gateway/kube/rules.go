@@ -217,7 +217,8 @@ func (b *ruleBuilder) buildHTTPRule(index int, rule *routespec.HTTPRule) gateway
 	}
 
 	if retry := rule.Retry; retry != nil {
-		route.Retry = &gateway.Retry{Attempts: int(*retry.Attempts), Backoff: retry.Backoff.OrZero()}
+		attempts := cmp.Or(int(*retry.Attempts), -1) // the gateway takes 0 for its default
+		route.Retry = &gateway.Retry{Attempts: attempts, Backoff: retry.Backoff.OrZero()}
 		for _, code := range retry.Codes {
 			route.Retry.Statuses = append(route.Retry.Statuses, int(code))
 		}
@@ -313,12 +314,13 @@ func (b *ruleBuilder) buildStickyCookie(
 		return nil
 	}
 
-	// Each rule has a session of its own, and all cookies have the path "/".
+	// Each rule has a session of its own, and the cookies may have the same path.
 	hash := sha256.Sum256([]byte(routeName))
 	lifetime := spec.AbsoluteTimeout.OrZero()
 	return &gateway.StickyCookie{
-		Name:       cmp.Or(spec.SessionName, "session-"+hex.EncodeToString(hash[:6])),
+		Name:       cmp.Or(spec.Cookie.Name, "session-"+hex.EncodeToString(hash[:6])),
 		Lifetime:   lifetime,
-		Persistent: spec.IsPermanent(),
+		Persistent: spec.Cookie.IsPermanent(),
+		Path:       spec.Cookie.Path,
 	}
 }

@@ -409,6 +409,18 @@ func TestEveryFieldIsHonouredOrNamed(t *testing.T) {
 	}
 }
 
+func TestSessionCookieAndRetryWithoutAttempts(t *testing.T) {
+	rules := "rules: [{backendRefs: [{name: a, port: 80}], retry: {attempts: 0}, " +
+		"sessionPersistence: {absoluteTimeout: 1h, cookie: {name: cart, path: /shop, lifetimeType: Permanent}}}]"
+	snapshot := Snapshot{Objects: decodeAll(plainGateway + routeDocument("HTTPRoute r", rules)), Services: testServices}
+	route := translateChecked(t, snapshot, Options{ClassName: "ours"}).Spec.Routes[0]
+
+	want := gateway.StickyCookie{Name: "cart", Path: "/shop", Lifetime: time.Hour, Persistent: true}
+	if *route.Sticky != want || route.Retry.Attempts != -1 {
+		t.Errorf("got %+v and %+v", route.Sticky, route.Retry)
+	}
+}
+
 func TestStatusHasTheJSONOfKubernetes(t *testing.T) {
 	statuses := translateEverything(t, decodeAll(everything()+document("HTTPRoute lost", ""))).Statuses
 	const tail = `"message":"","lastTransitionTime":"2001-09-09T01:46:40Z"}`

@@ -206,7 +206,7 @@ func TestTheGatewayAPIsDefinitionsGiveWayToThoseOfAChart(t *testing.T) {
 	scale.Gate(t)
 
 	servertest.Run(t, servertest.Config{}, func(t *testing.T, c *servertest.Cluster) {
-		const version = `"gateway.networking.k8s.io/bundle-version":"v1.6.3"`
+		const version = `"gateway.networking.k8s.io/bundle-version":"v1.7.1"`
 		rowsWant(t, c.Get(crdPath), "items.#", "10")
 
 		c.Do("POST", boundaryGateway+"/namespaces/default/tcproutes", "{metadata: {name: kept}, spec: {}}")
