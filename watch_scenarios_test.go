@@ -129,8 +129,7 @@ func TestSlowStoreRemovesNothing(t *testing.T) {
 					func(key string) error { delete(kernel, key); least = min(least, len(kernel)); return nil }))
 		})
 
-		time.Sleep(time.Second)
-		synctest.Wait()
+		synctest.Sleep(time.Second)
 		if len(kernel) != services+1 {
 			t.Errorf("%d services in the kernel before the store has answered", len(kernel))
 		}

@@ -23,13 +23,13 @@ func (z *Zone) Search() (string, Source) { return z.origin + searchDomain, searc
 // answerSearch fills in a CNAME to the first name of the search list that exists, followed by that name's records.
 func (s searchSource) answerSearch(m *slowReply, name string, qtype uint16) {
 	list, _ := strings.CutSuffix(name, "."+s.zone.origin+searchDomain)
-	at := strings.LastIndex(list, ".search.")
-	if at < 0 {
+	short, namespace, isSearch := strings.CutLast(list, ".search.")
+	if !isSearch {
 		m.Rcode = mdns.RcodeNameError
 		return
 	}
 
-	short, namespace := list[:at+1], list[at+len(".search."):]
+	short += "."
 	for _, full := range []string{
 		short + namespace + ".svc." + s.zone.origin,
 		short + "svc." + s.zone.origin,

@@ -67,7 +67,7 @@ func (a Attributes) collectFaults(errs *validation.FieldErrors, prefix string) {
 	var joined interface{ Unwrap() []error }
 	if errors.As(a.Labels.Validate(), &joined) {
 		for _, err := range joined.Unwrap() {
-			if fe := (*clusterparts.FieldError)(nil); errors.As(err, &fe) {
+			if fe, ok := errors.AsType[*clusterparts.FieldError](err); ok {
 				errs.Add(prefix+"Labels", fe.Reason)
 			}
 		}

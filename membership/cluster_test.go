@@ -306,8 +306,7 @@ func (c *cluster) form(n, seeds int, window, limit time.Duration) time.Duration 
 // checkReplays compares each live node's replayed watch with its All.
 func (c *cluster) checkReplays() {
 	c.t.Helper()
-	time.Sleep(10 * time.Millisecond)
-	synctest.Wait()
+	synctest.Sleep(10 * time.Millisecond)
 
 	for _, n := range c.up() {
 		n.mu.Lock()

@@ -231,8 +231,7 @@ func (t *transport) serverHandshake(
 
 	env, kind, err := t.env.ReadHeader(secured)
 	if err != nil {
-		var r packet.Refusal
-		if errors.As(err, &r) {
+		if r, ok := errors.AsType[packet.Refusal](err); ok {
 			refuse(r)
 		} else if errors.Is(err, packet.ErrRefused) {
 			t.drops.countDrop(packet.Malformed, c.RemoteAddr())

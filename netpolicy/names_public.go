@@ -23,6 +23,6 @@ func (p *ClusterPolicy) hasPublicDNS() bool {
 // isPublicName takes a name in lower case, without the trailing dot. A wildcard is no such name: callers ask with one
 // whether a rule has named a whole domain.
 func isPublicName(name string) bool {
-	dot := strings.LastIndexByte(name, '.')
-	return dot > 0 && !slices.Contains(privateDomains, name[dot+1:]) && !strings.Contains(name, "*")
+	below, top, hasDot := strings.CutLast(name, ".")
+	return hasDot && below != "" && !slices.Contains(privateDomains, top) && !strings.Contains(name, "*")
 }

@@ -212,7 +212,7 @@ func streamHistory[T any](
 		return nil
 	}
 
-	if e := (*watch.CompactedError)(nil); errors.As(err, &e) {
+	if e, ok := errors.AsType[*watch.CompactedError](err); ok {
 		return &CompactedError{e.Oldest}
 	}
 	return err

@@ -327,8 +327,7 @@ func TestWatchWaitsForLeader(t *testing.T) {
 			}
 		}()
 
-		time.Sleep(10 * time.Second)
-		synctest.Wait()
+		synctest.Sleep(10 * time.Second)
 		if len(synced) > 0 {
 			t.Errorf("synced without a leader, with %d keys", <-synced)
 		}

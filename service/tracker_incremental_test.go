@@ -121,8 +121,7 @@ func changeZonedCluster(t *testing.T, r *rand.Rand, tr *Tracker) {
 		}
 		tr.SetSuspects(nodes)
 	case 8:
-		time.Sleep(time.Second)
-		synctest.Wait()
+		synctest.Sleep(time.Second)
 	case 9, 10:
 		must(t, tr.DeletePod(p.Key()))
 	case 11, 12:

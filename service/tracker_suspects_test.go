@@ -95,8 +95,7 @@ func TestSuspicionIsNewUntilItHasLasted(t *testing.T) {
 			{"a", time.Second, "a"},
 		} {
 			tr.SetSuspects(strings.Split(step.suspects, ""))
-			time.Sleep(step.lasts)
-			synctest.Wait()
+			synctest.Sleep(step.lasts)
 
 			got := ""
 			for _, sl := range tr.get(t, "default/web").Slices {

@@ -376,8 +376,7 @@ func TestWatchPassesSyncedAndRevision(t *testing.T) {
 
 		must(t, tr.SetService(webService()))
 		must(t, tr.SetPod(webPod(1)))
-		time.Sleep(time.Hour)
-		synctest.Wait()
+		synctest.Sleep(time.Hour)
 		if len(got) != 0 {
 			t.Fatalf("before Sync: %v", got)
 		}

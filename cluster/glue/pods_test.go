@@ -50,8 +50,7 @@ func TestReadinessEndsWithItsBoot(t *testing.T) {
 		report := func(r *replica) { write(r.name, bootRow{r.name, r.members.Self().Boot}) }
 
 		wantReady := func(step string, want bool) {
-			time.Sleep(20 * time.Second)
-			synctest.Wait()
+			synctest.Sleep(20 * time.Second)
 			for key, want := range map[string]bool{restarted.name: want, "older": true, "stranger": true} {
 				if got, _ := isReady.Load(key); got != want {
 					f.t.Errorf("%s: the readiness of %s is %v, want %v", step, key, got, want)

@@ -56,8 +56,7 @@ func TestAvoidSuspects(t *testing.T) {
 		}
 
 		wantOnlyRunning := func(step string, after time.Duration) {
-			time.Sleep(after)
-			synctest.Wait()
+			synctest.Sleep(after)
 			for _, r := range f.running() {
 				if got := targetsOf(r); !slices.Equal(got, namesOf(f.running())) {
 					f.t.Errorf("%s: %v sends to %v", step, r, got)

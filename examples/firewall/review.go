@@ -194,7 +194,7 @@ func flattenFaults(err error) (list []fault) {
 			list = append(list, flattenFaults(e)...)
 		}
 	default:
-		if fe := (*clusterparts.FieldError)(nil); errors.As(err, &fe) {
+		if _, ok := errors.AsType[*clusterparts.FieldError](err); ok {
 			// Strip the wrapper that adds the source position.
 			return flattenFaults(errors.Unwrap(err))
 		}

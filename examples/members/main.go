@@ -105,8 +105,7 @@ func joinAndPrint(ctx context.Context, args []string, stdin io.Reader, stdout, s
 
 // withCredentialFlags names the flags in an error about missing credentials.
 func withCredentialFlags(err error) error {
-	var field *clusterparts.FieldError
-	if errors.As(err, &field) && field.Path == "TLS" {
+	if field, ok := errors.AsType[*clusterparts.FieldError](err); ok && field.Path == "TLS" {
 		return fmt.Errorf("%w (the flags are -secret-file, -keys and -insecure)", err)
 	}
 	return err

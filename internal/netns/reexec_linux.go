@@ -77,7 +77,7 @@ func Reexec(env ...string) (code int, err error) {
 	close(ended)
 	wg.Wait()
 
-	if exit := (*exec.ExitError)(nil); errors.As(err, &exit) {
+	if exit, ok := errors.AsType[*exec.ExitError](err); ok {
 		if st, ok := exit.Sys().(syscall.WaitStatus); ok && st.Signaled() {
 			return 128 + int(st.Signal()), nil
 		}

@@ -120,8 +120,7 @@ func (c *Conn) configureSocket() error {
 }
 
 func wrapErrno(op string, err error) error {
-	var errno syscall.Errno
-	if errors.As(err, &errno) {
+	if errno, ok := errors.AsType[syscall.Errno](err); ok {
 		return &Error{Op: op, Err: errno}
 	}
 	return fmt.Errorf("nft: %s: %w", op, err)

@@ -327,16 +327,14 @@ func TestClientKeepsToItsCluster(t *testing.T) {
 func TestIdleClientCostsOneConnectionAndGoroutine(t *testing.T) {
 	inLab(t, 3, func(l *lab) {
 		const clients, ownGoroutines = 20, 3
-		time.Sleep(time.Second)
-		synctest.Wait()
+		synctest.Sleep(time.Second)
 		before := runtime.NumGoroutine()
 
 		for range clients {
 			l.connectTo("n0")
 		}
 
-		time.Sleep(1100 * time.Millisecond)
-		synctest.Wait()
+		synctest.Sleep(1100 * time.Millisecond)
 
 		connections := 0
 		for _, s := range l.Stores() {

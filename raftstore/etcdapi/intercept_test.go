@@ -34,8 +34,7 @@ func TestWriteBeyondTheBoundPausesWithoutItsValue(t *testing.T) {
 				result <- err
 			}()
 
-			time.Sleep(5 * time.Millisecond)
-			synctest.Wait()
+			synctest.Sleep(5 * time.Millisecond)
 			if len(result) > 0 {
 				t.Errorf("timeout %v: the write was rejected without a pause", timeout)
 			} else if len(request.Value) > 0 || s.bulkBytes.Load() != maxBulkBytes {

@@ -190,8 +190,7 @@ func TestReconcileConverges(t *testing.T) {
 				time.Sleep(time.Duration(chance(10)) * time.Millisecond)
 			}
 
-			time.Sleep(10 * time.Minute)
-			synctest.Wait()
+			synctest.Sleep(10 * time.Minute)
 			if fmt.Sprint(world) != fmt.Sprint(want) {
 				t.Errorf("seed %d: the world is %v, want %v", seed, world, want)
 			}

@@ -134,6 +134,5 @@ func runLoop(t *testing.T, cfg Config, f func()) {
 }
 
 func advanceTime(d time.Duration) {
-	time.Sleep(d)
-	synctest.Wait()
+	synctest.Sleep(d)
 }

@@ -218,8 +218,7 @@ func TestRequestsInFlightByAddress(t *testing.T) {
 		for from, want := range map[string]string{"192.0.2.1": "429 in 429", "192.0.2.9": "in in in"} {
 			done := make(chan string)
 			go func() { done <- l.get("/", "X-Forwarded-For: "+from).verdict() }()
-			time.Sleep(time.Second / 2)
-			synctest.Wait()
+			synctest.Sleep(time.Second / 2)
 			second := l.get("/", "X-Forwarded-For: "+from).verdict()
 			expect(l, "first", <-done, "in")
 			expect(l, from, second+" "+l.listVerdicts(2, "/", "X-Forwarded-For: "+from), want)

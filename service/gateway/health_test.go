@@ -56,8 +56,7 @@ func TestChecksTakeAnEndpointOutAndBringItBack(t *testing.T) {
 			}}}}}
 
 			l.open(gateway.Config{Logger: log.newLogger()}, spec)
-			time.Sleep(10 * time.Second)
-			synctest.Wait()
+			synctest.Sleep(10 * time.Second)
 
 			checkAs := func(status, checks int64, isUnhealthy bool) {
 				l.Helper()

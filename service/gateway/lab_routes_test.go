@@ -102,8 +102,7 @@ func (l *lab) startWitness(host string) *witness {
 }
 
 func (w *witness) count() int {
-	time.Sleep(time.Millisecond) // on this network, the gateway takes a moment to find an idle connection open
-	synctest.Wait()
+	synctest.Sleep(time.Millisecond) // on this network, the gateway takes a moment to find an idle connection open
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return len(w.seen)

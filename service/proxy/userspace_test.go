@@ -496,14 +496,12 @@ func TestUserspaceUDP(t *testing.T) {
 
 		time.Sleep(udpIdleTimeout / 2)
 		askUDP()
-		time.Sleep(udpIdleTimeout / 2)
-		synctest.Wait()
+		synctest.Sleep(udpIdleTimeout / 2)
 		if st := p.Stats(); st.Connections != 1 {
 			t.Errorf("an active session ended: %+v", st)
 		}
 
-		time.Sleep(udpIdleTimeout)
-		synctest.Wait()
+		synctest.Sleep(udpIdleTimeout)
 		if st := p.Stats(); st.Connections != 0 {
 			t.Errorf("an idle session is still there: %+v", st)
 		}
@@ -705,8 +703,7 @@ func TestUserspaceCounts(t *testing.T) {
 			begin()
 		}
 
-		time.Sleep(udpEvictAfter)
-		synctest.Wait()
+		synctest.Sleep(udpEvictAfter)
 		if s := p.Stats(); s.Connections != maxUDPSessions || s.Dropped != more {
 			t.Errorf("%d UDP clients: %+v, want %d dropped", maxUDPSessions+more, s, more)
 		}
@@ -717,8 +714,7 @@ func TestUserspaceCounts(t *testing.T) {
 			begin()
 		}
 
-		time.Sleep(udpEvictAfter)
-		synctest.Wait()
+		synctest.Sleep(udpEvictAfter)
 		if s := p.Stats(); s.Connections != maxUDPSessions || s.Dropped != more || s.Accepted != 1+maxUDPSessions+more {
 			t.Errorf("after %d clients more: %+v", more, s)
 		}

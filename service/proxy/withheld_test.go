@@ -19,8 +19,7 @@ func TestLocalVIPIsWithheldUntilFree(t *testing.T) {
 			s.LoadBalancerIPs, f.ours = []netip.Addr{netip.MustParseAddr("203.0.113.5")}, s.VIPs[0]
 			check := func(frontends, withheld int) {
 				t.Helper()
-				time.Sleep(time.Minute)
-				synctest.Wait()
+				synctest.Sleep(time.Minute)
 				f.mu.Lock()
 				defer f.mu.Unlock()
 				if len(f.have) != frontends || p.Stats().Withheld != withheld || p.Stats().Refused != 1 {

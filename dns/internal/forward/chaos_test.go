@@ -102,8 +102,7 @@ func checkErraticUpstreams(t *testing.T, order Order) {
 				time.Sleep(time.Duration(rng.ExpFloat64() * float64(50*time.Millisecond)))
 			}
 
-			time.Sleep(w.f.cfg.Timeout)
-			synctest.Wait()
+			synctest.Sleep(w.f.cfg.Timeout)
 
 			failed := 0
 			for _, a := range all {

@@ -307,8 +307,7 @@ func TestRestart(t *testing.T) {
 	runTestbed(t, Config{}, []func(query){answerWithAddr}, func(w *testbed) {
 		w.net.Host("a").Crash(1)
 		r := w.ask(question("www.example.org.", mdns.TypeA))
-		time.Sleep(400 * time.Millisecond)
-		synctest.Wait()
+		synctest.Sleep(400 * time.Millisecond)
 		if r.done != 0 {
 			w.Errorf("gave up: %v", r)
 		}

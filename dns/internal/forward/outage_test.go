@@ -314,8 +314,7 @@ func (r *outageRun) checkOutages(seed uint64) {
 		}
 	}
 
-	time.Sleep(r.f.cfg.Timeout)
-	synctest.Wait()
+	synctest.Sleep(r.f.cfg.Timeout)
 	for _, q := range r.queries {
 		if violation := r.findViolation(q, isEverSilent); violation != "" {
 			r.Fatalf("seed %d: %s got %s at %v after %v: %s",
@@ -493,8 +492,7 @@ func TestOlderQueryHidesNoReturn(t *testing.T) {
 
 					time.Sleep(outage)
 					w.ups[0].set(after(150*time.Millisecond, office))
-					time.Sleep(promisedReturn)
-					synctest.Wait()
+					synctest.Sleep(promisedReturn)
 
 					if isCached := older.done > 0 && older.Rcode == mdns.RcodeSuccess; !isCached {
 						w.wantAddr(name, officeAddr, promisedShortWait)

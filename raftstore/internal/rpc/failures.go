@@ -35,8 +35,7 @@ func (e *Endpoint) recordConnOutcome(peer string, err error) {
 	var refused *RefusedError
 	f := connFailure{err.Error(), errors.As(err, &refused) || errors.Is(err, ErrCertificate), time.Now()}
 
-	var op *net.OpError
-	if !f.refusal && errors.As(err, &op) {
+	if op, ok := errors.AsType[*net.OpError](err); ok && !f.refusal {
 		f.reason = op.Err.Error() // without the local port, which differs each time
 	}
 

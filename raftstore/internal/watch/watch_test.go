@@ -509,8 +509,7 @@ func TestIndexWaiters(t *testing.T) {
 					ends <- end{1000, q.Wait(run, done, 1000, func() uint64 { return 0 })}
 				}()
 
-				time.Sleep(time.Second)
-				synctest.Wait()
+				synctest.Sleep(time.Second)
 				if e := <-ends; !errors.Is(e.err, context.DeadlineExceeded) {
 					t.Fatal(e)
 				}

@@ -116,8 +116,7 @@ func TestLargeAnswersAreCompressed(t *testing.T) {
 			body.Close()
 		}
 
-		time.Sleep(time.Second)
-		synctest.Wait()
+		synctest.Sleep(time.Second)
 		if compressing.Get(list).Header.Get("Content-Encoding") != "gzip" {
 			t.Error("no compressor has come back")
 		}

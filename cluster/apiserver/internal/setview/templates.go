@@ -142,14 +142,14 @@ func (s *source) findTemplate(hash string) (none workload.TemplateStatus) {
 
 // findTemplate returns the set and the template that a name stands for, or a nil template.
 func (v templateView) findTemplate(r kube.Reader, name kube.Name) (*source, *template) {
-	dash := strings.LastIndexByte(name.Name, '-')
-	if dash < 0 {
+	set, hash, hasDash := strings.CutLast(name.Name, "-")
+	if !hasDash {
 		return nil, nil
 	}
 
 	for _, k := range v.owners {
-		s, _ := k.readSource(r, kube.Name{Namespace: name.Namespace, Name: name.Name[:dash]})
-		status := s.findTemplate(name.Name[dash+1:])
+		s, _ := k.readSource(r, kube.Name{Namespace: name.Namespace, Name: set})
+		status := s.findTemplate(hash)
 		if status.Hash == "" || status.Deleted || status.ReplicaSet.Name != "" {
 			continue
 		}

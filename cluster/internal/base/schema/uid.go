@@ -3,7 +3,7 @@ package schema
 import (
 	"crypto/sha256"
 	"encoding/binary"
-	"encoding/hex"
+	"uuid"
 
 	"github.com/clusterparts/clusterparts/raftstore"
 )
@@ -14,6 +14,5 @@ import (
 func UID(rowKey string, created raftstore.Revision, part string) string {
 	sum := sha256.Sum256(binary.BigEndian.AppendUint64([]byte(rowKey+"\x00"+part), created))
 	sum[6], sum[8] = sum[6]&0x0f|0x80, sum[8]&0x3f|0x80 // RFC 9562, version 8
-	h := hex.EncodeToString(sum[:16])
-	return h[:8] + "-" + h[8:12] + "-" + h[12:16] + "-" + h[16:20] + "-" + h[20:]
+	return uuid.UUID(sum[:16]).String()
 }

@@ -23,8 +23,7 @@ func TestNodeRejectsAPodOfTheAPIForWhichItHasNoRoom(t *testing.T) {
 				})
 
 				f.Report(t.Context(), nil, func(s *workload.PodStatus) { s.Node, s.Placement = "w1", 1 })
-				time.Sleep(time.Second)
-				synctest.Wait()
+				synctest.Sleep(time.Second)
 
 				var reason string
 				if exit := f.pod.Status.Exit; exit != nil {

@@ -140,8 +140,7 @@ func TestAgentRunsAPodFromAWatchAlone(t *testing.T) {
 		_, dirs, running := startAgent(t, f, f)
 
 		f.Report(t.Context(), nil, func(s *workload.PodStatus) { s.Node, s.Placement = "w1", 1 })
-		time.Sleep(10 * time.Millisecond) // until the first probe
-		synctest.Wait()
+		synctest.Sleep(10 * time.Millisecond) // until the first probe
 		if s := f.pod.Status; !running.Load() || !s.Ready || !prefix.Contains(s.Addrs[0]) || dirs.Count() != 1 {
 			t.Fatalf("it is placed, and has the status %+v", s)
 		}
@@ -204,8 +203,7 @@ func TestLateReportDoesNotUndoAnEviction(t *testing.T) {
 		f := &slowFeed{feed: &feed{pod: workload.Pod{Namespace: "default", Name: "p"}}, evicted: make(chan struct{})}
 		a, _, _ := startAgent(t, f.feed, f)
 		f.Report(t.Context(), nil, func(s *workload.PodStatus) { s.Node, s.Placement = "w1", 1 })
-		time.Sleep(10 * time.Millisecond) // until the first probe
-		synctest.Wait()
+		synctest.Sleep(10 * time.Millisecond) // until the first probe
 		f.hold.Store(true)
 
 		// As the leader may; the agent corrects it.

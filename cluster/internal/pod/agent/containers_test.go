@@ -59,8 +59,7 @@ func TestSucceededContainerWithOnFailureDoesNotRunAgainAfterAReboot(t *testing.T
 			}
 
 			startAgent(t, f, f, withContainers, func(cfg *agent.Config) { cfg.Dirs, cfg.Logs.Root = dirs, dirs })
-			time.Sleep(time.Minute)
-			synctest.Wait()
+			synctest.Sleep(time.Minute)
 			if runs.Load() != 1 || f.pod.Finished() != c.isAlone {
 				t.Errorf("%s: after %d runs, the status is %+v", name, runs.Load(), f.pod.Status)
 			}

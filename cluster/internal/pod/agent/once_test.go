@@ -80,7 +80,6 @@ func haltFor(t *testing.T, f *feed, length time.Duration) string {
 		t.Fatal(err)
 	}
 
-	time.Sleep(time.Minute)
-	synctest.Wait()
+	synctest.Sleep(time.Minute)
 	return fmt.Sprintf("%s, disrupted %v, runs %d", f.pod.Status.Phase, f.pod.Status.Evicted, runs.Load())
 }
