@@ -136,7 +136,7 @@
 //	                        so do reads with Op.At. Sorting a key, or comparing a long value, counts as several keys
 //	transaction's result    beside its largest read, 128 MiB, or Stats.Size if that is more, with 128 bytes for each
 //	                        key; ErrResultTooLarge, which comes after the writes
-//	operations in flight    per node, two or three batches of 256 KiB or of one larger operation;
+//	operations in flight    per node, what its disks and links deliver: 256 KiB to 8 MiB, or one larger operation;
 //	                        further calls block, and canceled calls are freed
 //	leader's queue          256 batches; further batches are retried after a pause
 //	history                 Config.HistoryBytes; the oldest is compacted

@@ -100,7 +100,7 @@ var (
 	// ErrCertificate means that this node's or a peer's certificate is untrusted, has expired or belongs to another
 	// node, that their shared secrets differ, or that only one of the two uses TLS. The message says which.
 	ErrCertificate = rpc.ErrCertificate
-	// ErrNoMajority means that a peer was not removed, because too few of the other voters are reachable.
+	// ErrNoMajority means that too few other voters are reachable to remove a peer, or to give up this node's vote.
 	ErrNoMajority = errors.New("raftstore: no majority would be left")
 	// ErrRemoved means that the node was removed from its cluster. The node can join again with an empty directory.
 	ErrRemoved = errors.New("raftstore: removed from the cluster")

@@ -11,7 +11,7 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// statedHeapGrowth is in MiB. docs/benchmarks.md states it, and each workload's residentMemory.
+// statedHeapGrowth is in MiB.
 const statedHeapGrowth = 8
 
 const (

@@ -24,8 +24,8 @@
 // A pod that has not started for a while goes to another node. If the fault is the pod's own, return a [*PodError], and
 // the pod stays.
 //
-// A runner should also say which of a pod's guards and limits it enforces, with [Agent.Enforces]. A runner that does
-// not say so gets every pod, whatever its guards.
+// A runner should also say which of a pod's guards and limits it enforces, with [Agent.Enforces], or it gets every pod,
+// whatever its guards. If its pods open sockets of their own, it calls [Agent.IgnoresNetwork] first.
 //
 // [Goroutines] runs functions of the program, and package process runs commands, with nothing but this package. Package
 // runnertest tests any runner against these rules. A [Step] prepares pods for whichever runner the node has.

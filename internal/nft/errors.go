@@ -37,7 +37,8 @@ func (e *Error) remedyHint() string {
 	case e.Err == syscall.EPERM || e.Err == syscall.EACCES:
 		return " (CAP_NET_ADMIN is needed, in the user namespace that owns the network namespace)"
 	case e.isMissingModule():
-		return " (the kernel lacks one of the modules nft_nat, nft_masq, nft_numgen, nft_hash, nft_fib_inet, nft_reject_inet, nft_ct)"
+		return " (the kernel lacks one of the modules nft_nat, nft_masq, nft_numgen, nft_hash, nft_fib_inet, " +
+			"nft_reject_inet, nft_ct, nft_limit, nft_log, nft_counter)"
 	case e.Is(errors.ErrUnsupported):
 		return " (the kernel has no nf_tables: load that module)"
 	}

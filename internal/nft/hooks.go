@@ -41,7 +41,7 @@ const (
 const (
 	// MarkPolicyRevoked marks flows that netpolicy has revoked. Its rules reset or drop their packets.
 	MarkPolicyRevoked uint32 = 1 << 31
-	// MarkMasquerade is reserved for the proxy, whose rules need no mark at present.
+	// MarkMasquerade is the proxy's bit, with which it marks the flows of removed endpoints.
 	MarkMasquerade uint32 = 1 << 30
 	// MarkZonesMasquerade marks flows that zones masquerades in postrouting.
 	MarkZonesMasquerade uint32 = 1 << 29

@@ -16,10 +16,11 @@
 //
 // # Servers
 //
-// A client has one connection, which carries all its calls. The client learns the cluster's nodes from any node, and
-// uses the nearest node that has a leader. The client moves to another server immediately if its connection breaks or
-// its server shuts down, and within about [Config.Timeout] if the server is unreachable or cut off from the others. If
-// no server has a leader, the client stays with one server for local reads and watches.
+// One connection carries a client's calls; a renewal that is held up there opens another. The client learns the
+// cluster's nodes from any node, and uses the nearest node that has a leader. The client moves to another server
+// immediately if its connection breaks or its server shuts down, and within about [Config.Timeout] if the server is
+// unreachable or cut off from the others. If no server has a leader, the client stays with one server for local reads
+// and watches.
 //
 // A call waits for a server until its context ends, and the error then says why each server has failed. A client that
 // has never been served fails immediately, if all servers reject it: ErrCertificate, ErrCluster, ErrDenied or

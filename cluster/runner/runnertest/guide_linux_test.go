@@ -18,6 +18,7 @@ import (
 func runCommand(ctx context.Context, r runner.Running) error {
 	r.Agent.HoldProbes()
 	r.Agent.EndsWithNode()
+	r.Agent.IgnoresNetwork()
 	switch {
 	case ctx.Err() != nil:
 		return nil
