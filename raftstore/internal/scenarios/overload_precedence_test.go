@@ -75,8 +75,9 @@ func TestGrantsStarveNoWrite(t *testing.T) {
 			l.cluster.ThrottleDisk(name, 128<<10)
 		}
 
-		grants := workload{length: 4 * time.Second, deadline: time.Second}
-		puts := workload{warmUp: time.Second, length: 3 * time.Second, deadline: 2 * time.Second}
+		// The first window is sized for a faster disk. This one needs two seconds for it, which delays any call.
+		grants := workload{length: 7 * time.Second, deadline: time.Second}
+		puts := workload{warmUp: 4 * time.Second, length: 3 * time.Second, deadline: 2 * time.Second}
 		puts.call = putNoise(l.leader, 2<<10)
 		grants.call = func(ctx context.Context, _ int) error {
 			_, err := l.leader.GrantLease(ctx, 0, time.Hour)
