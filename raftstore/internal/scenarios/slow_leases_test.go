@@ -124,8 +124,12 @@ func TestGrantOnSlowDisksOutlivesItsServer(t *testing.T) {
 	})
 }
 
+// A probe gives a disk 1 s. At exactly that, chance decides which disks pass, and a leader whose disk does not hands
+// over. So the delays lie on both sides of it.
 func TestRestartOnSlowDisks(t *testing.T) {
-	for _, delay := range []time.Duration{time.Second, 2 * time.Second, 4 * time.Second, 8 * time.Second} {
+	for _, delay := range []time.Duration{
+		900 * time.Millisecond, 1200 * time.Millisecond, 2 * time.Second, 4 * time.Second, 8 * time.Second,
+	} {
 		t.Run(fmt.Sprint(delay), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				c := raftstoretest.New(t, 3)
