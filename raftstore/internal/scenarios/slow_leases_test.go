@@ -115,10 +115,13 @@ func TestGrantOnSlowDisksOutlivesItsServer(t *testing.T) {
 
 		var holder sync.WaitGroup
 		holder.Go(func() { checkLocks(t, map[string]locker{"client": remote}) })
-		c.Until("the leader has the lease", func() bool {
-			leases, _ := leader.Leases(t.Context())
-			return len(leases) > 0
-		})
+
+		// Raft chooses at random between its next write and a commit, so the grant may take ten syncs or more.
+		for began := time.Now(); leader.Stats().Leases == 0; time.Sleep(100 * time.Millisecond) {
+			if time.Since(began) > 4*time.Minute {
+				t.Fatal("the leader does not get the lease")
+			}
+		}
 		c.Kill(remote.Stats().Server)
 		holder.Wait()
 	})
