@@ -328,6 +328,7 @@ func TestHistoryOvertaken(t *testing.T) {
 			t.Fatal(err)
 		}
 
+		synctest.Wait() // the watches learn of a compaction after its caller
 		close(resume)
 		e := <-ends
 		if ce := (*raftstore.CompactedError)(nil); !errors.As(e.err, &ce) || ce.Oldest != rev-1 || e.last != 2 {
