@@ -22,11 +22,12 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver/apitest"
 )
 
+// The addresses are in the static band, which the cluster's own services leave free.
 func TestServiceRange(t *testing.T) {
 	for address, cfg := range map[string]apitest.Config{
-		"127.96.0.77": {},
-		"10.0.0.77":   {Controllers: &apitest.Controllers{}},
-		"10.9.0.77":   {ServiceRange: netip.MustParsePrefix("10.9.0.0/24")},
+		"127.96.0.7": {},
+		"10.0.0.7":   {Controllers: &apitest.Controllers{}},
+		"10.9.0.7":   {ServiceRange: netip.MustParsePrefix("10.9.0.0/24")},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			open(t, apitest.Start(t, cfg), "services.v1.").create(

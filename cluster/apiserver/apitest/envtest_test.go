@@ -143,8 +143,8 @@ func TestEnvtestSeesAPodBeingDeleted(t *testing.T) {
 
 func TestEnvtestChoosesTheAddressOfAService(t *testing.T) {
 	withoutControllers(t, func(c *servertest.Client) {
-		c.Do("POST", coreAt+"services", namedSpec("web", "clusterIP: 10.0.0.77, ports: [{port: 80}]"))
-		wantAt(c, coreAt+"services/web", "spec.clusterIPs=[10.0.0.77]")
+		c.Do("POST", coreAt+"services", namedSpec("web", "clusterIP: 10.0.0.7, ports: [{port: 80}]"))
+		wantAt(c, coreAt+"services/web", "spec.clusterIPs=[10.0.0.7]")
 	})
 }
 

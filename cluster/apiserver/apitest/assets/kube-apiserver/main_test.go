@@ -45,7 +45,7 @@ func TestDefaultsOfEnvtest(t *testing.T) {
 	admin.expect("GET", "/api/v1/nodes", "", `"items":[]`)
 	admin.expect("POST", core+"pods", privilegedPod, created)
 	admin.expect("POST", core+"services",
-		`{"metadata":{"name":"a"},"spec":{"clusterIP":"10.0.0.77","ports":[{"port":80}]}}`, created)
+		`{"metadata":{"name":"a"},"spec":{"clusterIP":"10.0.0.7","ports":[{"port":80}]}}`, created)
 
 	user := p.addUser("ann", "readers")
 	user.expect("GET", core+"pods", "", "403 Forbidden")
