@@ -11,12 +11,14 @@ import (
 // node gathers its own calls: see proposals.Queue.
 const slowSync = time.Millisecond
 
+// mergeInterval is the number of batches after which one waits for callers that may not come back.
+const mergeInterval = 8
+
 // groupCommitter passes the groups of all nodes to Raft, in batches. Only runAppendLoop uses it.
 //
 // Left alone, Raft fixes a batch while the one before is still being written, and gives the first caller that returns a
 // sync of its own. A call then takes three syncs. So on a slow disk the next batch stays open until the last one is
-// applied, and then until that batch's callers are back, for at most half a sync. A single caller never waits for that,
-// and callers that do not come back cost half a sync of the three.
+// applied, and then until that batch's callers are back, for at most half a sync. A single caller never waits for that.
 type groupCommitter struct {
 	*proposer
 	timer *time.Timer
@@ -24,6 +26,7 @@ type groupCommitter struct {
 	batch      []proposals.Group
 	bytes, ops int    // in batch
 	lastIndex  uint64 // at which the last batch ends, unless Raft has dropped entries
+	submitted  uint64 // batches
 }
 
 // runAppendLoop packs the queued groups into log entries and passes them to Raft. It ignores Raft's futures, some of
@@ -43,11 +46,23 @@ func (p *proposer) runAppendLoop() {
 		}
 
 		ops := c.submitBatch()
-		if sync := p.node.logs.SyncTime(); sync >= slowSync {
-			c.gatherDuringCommit()
+		sync := p.node.logs.SyncTime()
+		if sync < slowSync {
+			continue
+		}
+
+		c.gatherDuringCommit()
+		if c.expectsCallersBack(ops) {
 			c.gatherCallers(c.ops+ops-ops/8, sync/2) // the stragglers are not worth the others' time
 		}
 	}
+}
+
+// expectsCallersBack judges by the calls that have come while a batch of so many operations was committed. If they are
+// many, callers do not wait for each other's results, and a wait would only leave the disk idle. They may also be two
+// cohorts that take turns, which a single wait merges.
+func (c *groupCommitter) expectsCallersBack(ops int) bool {
+	return c.ops <= ops/4 || c.submitted%mergeInterval == 0
 }
 
 func (c *groupCommitter) add(group proposals.Group) {
@@ -78,6 +93,7 @@ func (c *groupCommitter) submitBatch() (ops int) {
 	}
 	c.proposed.Add(uint64(len(entries)))
 
+	c.submitted++
 	ops = c.ops
 	clear(c.batch)
 	c.batch, c.bytes, c.ops = c.batch[:0], 0, 0

@@ -35,6 +35,7 @@ func (t *Transport) RunInbound() {
 				t.progress.recordLeaderCommit(datadir.NodeID(q.ID), q.LeaderCommitIndex)
 				t.correctLastEntry(q.RPCHeader, q.Term)
 				t.skipCompacted(q)
+				t.commitBeforeSync(q)
 				t.longestAppend.Store(max(t.longestAppend.Load(), int64(len(q.Entries))))
 			case *raft.RequestPreVoteRequest:
 				if t.outranksRival(q) {
@@ -102,6 +103,20 @@ func (t *Transport) skipCompacted(q *raft.AppendEntriesRequest) {
 		q.Entries = q.Entries[min(compacted-q.PrevLogEntry, uint64(len(q.Entries))):]
 		q.PrevLogEntry, q.PrevLogTerm = 0, 0
 	}
+}
+
+// commitBeforeSync tells Raft the commit index of q ahead of q's entries. Raft would sync those first, so under steady
+// writes this node's callers would learn each outcome one sync late. The notice is q without its entries, which the
+// leader could have sent too.
+func (t *Transport) commitBeforeSync(q *raft.AppendEntriesRequest) {
+	committed := min(q.LeaderCommitIndex, q.PrevLogEntry) // only so far does a match vouch for the log
+	if len(q.Entries) == 0 || committed <= t.raft.Load().CommitIndex() {
+		return
+	}
+
+	notice := *q
+	notice.Entries, notice.LeaderCommitIndex = nil, committed
+	t.appendLocally(&notice)
 }
 
 // receiveSnapshot reads a snapshot through a pipe, so that Raft can be released from a connection that has gone silent.
