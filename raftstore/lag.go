@@ -70,6 +70,9 @@ func (g *lagGuard) measureLag(enough time.Duration) {
 	}
 }
 
+// isBehind reports whether the replica is known to lag.
+func (g *lagGuard) isBehind() bool { return g.current.Load() != nil }
+
 func (g *lagGuard) publish(m *lagMeasurement) {
 	if old := g.current.Swap(m); old != nil {
 		close(old.replaced)

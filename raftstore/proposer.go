@@ -41,7 +41,7 @@ type proposer struct {
 func newProposer(n *raftNode, reads *readIndexer) *proposer {
 	return &proposer{
 		node: n, life: n.life, gate: admission.New(n.cfg.windowBytes()), queue: proposals.NewQueue(),
-		results: newResultLimiter(), groups: make(chan proposals.Group, 256), lag: &lagGuard{node: n, reads: reads},
+		results: newResultLimiter(), groups: make(chan proposals.Group, 256), lag: reads.lag,
 	}
 }
 

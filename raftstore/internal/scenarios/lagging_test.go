@@ -59,6 +59,12 @@ func TestLaggingFollowerBeginsNoWriteInVain(t *testing.T) {
 					l.Errorf("%s, after %v: %v", s.Stats().Name, took, err)
 				}
 			}
+
+			ctx, cancel := context.WithTimeout(l.Context(), deadline)
+			defer cancel()
+			if _, err := l.follower.Get(ctx, "k"); !errors.Is(err, raftstore.ErrOverloaded) {
+				l.Errorf("a read: %v", err)
+			}
 			if stats := l.follower.Stats(); stats.Shed != 2 || stats.Unknown != 0 {
 				l.Errorf("the follower counts %d writes as shed, and %d as unknown", stats.Shed, stats.Unknown)
 			}
