@@ -58,10 +58,10 @@ func resultOf(isDelivered bool) admission.Result {
 	return admission.Failed
 }
 
-// measureBase tells a node's gate what a write would take without a queue, if calls are waiting. A read makes the round
+// measureBase tells a node's gate what a write would take without a queue, if it is busy. A read makes the round
 // trips of a write, and bypasses the log. Call it periodically.
 func (p *proposer) measureBase(reads *readRounds) {
-	if waiting, _ := p.gate.Stats(); waiting == 0 || p.isMeasuring.Swap(true) {
+	if !p.gate.NeedsBase() || p.isMeasuring.Swap(true) {
 		return
 	}
 

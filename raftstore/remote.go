@@ -130,9 +130,6 @@ func (r *Remote) repeatCall(ctx context.Context, e effect, try func(*rpc.Session
 	for {
 		s, err := r.sessions.Current(ctx)
 		if err == nil {
-			if base := s.TakeBase(); base != nil {
-				r.gates.reportBase(*base)
-			}
 			err = try(s)
 		}
 

@@ -42,6 +42,10 @@ func (r *Remote) Shed() uint64 { return r.gates.shed.Load() + r.life.shedUpdates
 
 // enterGate waits until a call may begin. If the client has no server, the error says why.
 func (r *Remote) enterGate(ctx context.Context, gate *admission.Gate, work admission.Work) (admission.Pass, error) {
+	if base := r.sessions.TakeBase(); base != nil {
+		r.gates.reportBase(*base)
+	}
+
 	pass, err := enterGate(ctx, gate, work)
 	switch {
 	case err == nil:

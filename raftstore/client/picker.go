@@ -11,6 +11,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/retry"
+	"github.com/clusterparts/clusterparts/raftstore/internal/admission"
 	"github.com/clusterparts/clusterparts/raftstore/internal/datadir"
 	"github.com/clusterparts/clusterparts/raftstore/internal/rpc"
 )
@@ -79,6 +80,14 @@ func (p *serverPicker) Current(ctx context.Context) (*rpc.Session, error) {
 		case <-p.ctx.Done():
 		}
 	}
+}
+
+// TakeBase implements rpc.SessionSource.
+func (p *serverPicker) TakeBase() *admission.Base {
+	if s := p.choice.Load().session; s != nil {
+		return s.TakeBase()
+	}
+	return nil
 }
 
 func isRetired(s *rpc.Session) bool {

@@ -53,6 +53,7 @@ type Pass struct {
 	arrivedAt  time.Duration
 	admittedAt time.Duration
 	departed   int64 // the bytes that had been admitted and had left by then
+	met        int   // the bytes of its lane in flight, with its own, if it did not have to wait
 }
 
 // New returns a gate whose window has at most so many bytes.
@@ -70,8 +71,15 @@ func (g *Gate) Stats() (waiting int, shed uint64) {
 // Base is how long a call would take in an empty pipeline.
 type Base struct{ RoundTrips, Sync time.Duration }
 
-// ReportBase passes on a measurement that has bypassed the pipeline. A gate measures the base itself only while it is
-// nearly idle, so it would miss that a distant voter now completes the quorum, or that syncs have become slow.
+// NeedsBase reports whether the gate is too busy to measure the base itself. It would then miss that a distant voter
+// now completes the quorum, or that syncs have become slow.
+func (g *Gate) NeedsBase() bool {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.waiting > 0 || g.inFlight > leastWindow
+}
+
+// ReportBase passes on a measurement that has bypassed the pipeline.
 func (g *Gate) ReportBase(b Base) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -93,9 +101,11 @@ func (g *Gate) Enter(ctx context.Context, work Work) (Pass, error) {
 	}
 	p.lane = laneOf(p.cost, work.IsVital, p.budget)
 	g.hurry.noteArrival(&p, &g.window)
+	g.endNeedlessPause(&p)
 
 	if g.occupied == 0 && g.mayEnter(&p, now) {
 		g.admit(&p, now)
+		p.met = g.lanes[p.lane].inFlight // it may overtake the calls of other lanes
 		g.mu.Unlock()
 		return p, nil
 	}
@@ -116,8 +126,8 @@ func (g *Gate) Enter(ctx context.Context, work Work) (Pass, error) {
 	return g.await(ctx, w)
 }
 
-// targetOf returns the latency at which the window ends for a call. A deadline shortens it only once calls have failed,
-// so that a store that keeps up takes any burst.
+// targetOf returns the latency at which the window ends for a call. A deadline shortens it only once calls have come
+// near theirs, so that a store that keeps up takes any burst.
 func (g *Gate) targetOf(p *Pass, now time.Duration) time.Duration {
 	if now < g.lanes[p.lane].hurriedUntil {
 		return g.window.targetWithin(p.budget)

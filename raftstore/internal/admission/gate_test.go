@@ -209,6 +209,25 @@ func TestIdleGateAdmitsAnyCall(t *testing.T) {
 	})
 }
 
+// A server that sheds is silent for half of a call's budget, which is no outage.
+func TestRejectionFurtherOnIsNoOutage(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g, work := New(leastWindow), Work{Bytes: 64 << 10}
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+
+		first, err := g.Enter(ctx, work)
+		if err != nil {
+			t.Fatal(err)
+		}
+		time.AfterFunc(950*time.Millisecond, func() { g.Leave(first, Rejected) })
+
+		if _, err := g.Enter(ctx, work); !errors.Is(err, ErrShed) {
+			t.Errorf("the call behind it: %v", err)
+		}
+	})
+}
+
 // BenchmarkUnhinderedCall is what the gate adds to each write of a store that keeps up.
 func BenchmarkUnhinderedCall(b *testing.B) {
 	g := New(8 << 20)

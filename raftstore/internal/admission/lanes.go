@@ -54,6 +54,9 @@ type lane struct {
 	served      int64 // the position in the fair order up to which the lane has been served
 	inFlight    int   // bytes
 
+	sawQueueAt time.Duration // see Gate.endNeedlessPause
+	punctualAt time.Duration // when a call was last delivered within the target
+
 	overloadedAt, overloadedUntil time.Duration
 	hurriedUntil                  time.Duration // the window follows its budgets, also in the order of arrival
 	patience                      time.Duration // see noteCancellation
@@ -63,11 +66,14 @@ type lane struct {
 func (l *lane) isOverloaded(now time.Duration) bool { return now < l.overloadedUntil }
 
 func (l *lane) markOverloaded(now, budget time.Duration) {
-	length := overloadBudgets * min(budget, time.Minute)
+	l.markHurried(now, budget)
 	if !l.isOverloaded(now) {
-		l.overloadedAt, l.overloadedUntil = now, now+length
+		l.overloadedAt, l.overloadedUntil = now, l.hurriedUntil
 	}
-	l.hurriedUntil = now + length
+}
+
+func (l *lane) markHurried(now, budget time.Duration) {
+	l.hurriedUntil = now + overloadBudgets*min(budget, time.Minute)
 }
 
 // noteCancellation is for calls without a deadline. Their callers may have a timeout all the same, as the client of an

@@ -1,10 +1,6 @@
 package admission
 
-import (
-	"time"
-
-	"github.com/clusterparts/clusterparts/internal/retry"
-)
+import "time"
 
 // Result is how a call has ended.
 type Result uint8
@@ -26,14 +22,16 @@ func (g *Gate) Leave(p Pass, result Result) {
 	g.addInFlight(p.lane, -p.cost)
 	g.hurry.noteDeparture(&p, now)
 
-	// A second stall in a row is the pipeline's pace, and so is a link's silence.
-	if result != Failed && result != Stuck && g.isStalled(now) && !g.isResuming {
+	// A second stall in a row is the pipeline's pace, and so is the silence of a link or of a gate further on.
+	if result == Delivered && g.isStalled(now) && !g.isResuming {
 		g.endStall(now)
 	}
 
 	s := sample{
-		bytes: p.cost, latency: now - p.admittedAt, target: g.targetOf(&p, now), silence: now - g.silentSince,
-		isLoaded: g.admitted-p.departed > leastWindow || g.occupied != 0,
+		bytes: p.cost, met: p.met, latency: now - p.admittedAt, target: g.targetOf(&p, now),
+		silence:     now - g.silentSince,
+		isLoaded:    g.admitted-p.departed > leastWindow || g.occupied != 0,
+		sawPunctual: g.lanes[p.lane].punctualAt > p.admittedAt,
 	}
 	if !isSmall(p.lane) {
 		s.target = min(s.target, g.bulkTarget(now))
@@ -76,6 +74,9 @@ func (g *Gate) learn(p *Pass, s sample, result Result, now time.Duration) {
 	if hasMissed || result == Rejected {
 		l.markOverloaded(now, p.budget)
 	}
+	if isCrowded && s.latency > p.budget/2 { // gates that share a link would otherwise each wait for a failure
+		l.markHurried(now, p.budget)
+	}
 
 	if result == Failed && p.budget == unlimited && p.admittedAt > p.arrivedAt {
 		l.noteCancellation(now, now-p.arrivedAt)
@@ -88,36 +89,12 @@ func (g *Gate) learn(p *Pass, s sample, result Result, now time.Duration) {
 
 	g.isResuming = false
 	g.window.recordDelivery(s)
+	if s.latency <= s.target {
+		l.punctualAt = now
+	}
 
 	wasSingle := g.admitted-p.departed < int64(p.cost+min(p.cost, leastWindow))
 	if (wasSingle || l.pause > 0) && !isSmall(p.lane) && p.budget != unlimited {
 		g.pace(l, s.latency, p.budget, now)
 	}
-}
-
-// pace lets a lane have less than one call in flight, by a pause after each. If many gates share a narrow link, one
-// large call of each can be more than it carries before their deadline. The pause grows for as long as the lane is
-// overloaded and its single call takes most of its budget.
-func (g *Gate) pace(l *lane, latency, budget, now time.Duration) {
-	const longestPause = 4 // budgets
-
-	switch {
-	case latency > budget/3*2 && now < l.hurriedUntil:
-		l.pause = min(l.pause+latency/2, longestPause*min(budget, time.Minute))
-	case latency < budget/4 && l.pause > latency/2:
-		l.pause /= 2
-	case l.pause > latency/2:
-		l.pause -= l.pause / 8
-	default:
-		l.pause = 0
-		return
-	}
-
-	wait := retry.Jitter(l.pause)
-	l.pausedUntil = now + wait
-	time.AfterFunc(wait, func() {
-		g.mu.Lock()
-		defer g.mu.Unlock()
-		g.admitWaiting(g.now())
-	})
 }

@@ -34,7 +34,7 @@ func (g *Gate) isHopeless(p *Pass, now time.Duration) bool {
 }
 
 // need returns how much time a call must have left to be begun under overload, when others can use its place.
-func (g *Gate) need(p *Pass) time.Duration { return g.window.predict(g.inFlight+p.cost) * 3 / 2 }
+func (g *Gate) need(p *Pass) time.Duration { return g.window.predict(g.inFlight+p.cost) * 5 / 4 }
 
 // lastMoment returns how long a call waits at most. The rest of its time lets the error reach a remote caller.
 func lastMoment(budget time.Duration) time.Duration { return budget - budget/10 }

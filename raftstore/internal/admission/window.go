@@ -1,6 +1,7 @@
 package admission
 
 import (
+	"cmp"
 	"math"
 	"time"
 )
@@ -14,6 +15,7 @@ import (
 //
 // Invariant. The window is rate × target. A late call sets the rate to the recent throughput. A punctual call can only
 // raise the rate, since a half empty pipeline says nothing about its limit. So a full pipeline settles at the target.
+// A call that only had to sit out the commit before its own is not late.
 //
 // The slack makes that fair. Gates that feed one pipeline see one latency, and the gate with the lowest rate has the
 // longest target, so it grows until the rates are equal. For the same reason the base is never taken from calls under
@@ -32,7 +34,9 @@ type window struct {
 	ownBase      time.Duration // the latency of the last call that was alone
 	reportedBase time.Duration // see Gate.ReportBase
 	roundTrips   time.Duration // its part for the network
-	latency      time.Duration // of recent calls; it rises quickly and falls slowly
+	// leastBase is the shortest base ever, but at least a sync. Unlike the base, it has no other gate's queue in it.
+	leastBase time.Duration
+	latency   time.Duration // of recent calls; it rises quickly and falls slowly
 }
 
 const (
@@ -65,12 +69,11 @@ func (w *window) setRate(rate float64) {
 // target returns the latency to aim at while no deadline asks for less.
 func (w *window) target() time.Duration { return max(basesPerTarget*w.base(), leastTarget) + w.slack }
 
-// targetWithin returns the target for overloaded calls with this budget. Half of what the base leaves is kept for
-// waiting, and for errors of the estimate. But a call may take two and a half round trips however few bytes are in
-// flight, so a shorter target would shrink the window to nothing.
+// targetWithin returns the target for overloaded calls with this budget. The rest of it is for waiting, and for errors
+// of the estimate. But a call may take two and a half bases however few bytes are in flight, so a shorter target would
+// shrink the window to nothing.
 func (w *window) targetWithin(budget time.Duration) time.Duration {
-	halfway := (budget + min(max(w.ownBase, w.roundTrips), budget/2)) / 2
-	return min(w.target(), max(halfway, min(w.roundTrips*5/2, budget)))
+	return min(w.target(), max(budget/5*3, min(w.leastBase*5/2, budget/5*4)))
 }
 
 // targetBeside returns the target for bulk calls beside small ones with this budget. A small call may wait for two
@@ -97,6 +100,7 @@ func (w *window) recordBase(latency time.Duration, wasAlone bool) {
 		w.ownBase = latency
 	}
 	w.reportedBase, w.roundTrips = min(w.reportedBase, latency), min(w.roundTrips, latency)
+	w.leastBase = min(cmp.Or(w.leastBase, latency), latency)
 }
 
 // recordReport takes round trips that may have queued behind the bytes in flight, in a link's buffers. So they are at
@@ -107,20 +111,30 @@ func (w *window) recordReport(roundTrips, sync time.Duration, inFlight int) {
 	least := time.Duration(float64(roundTrips) * fewBytes / float64(max(inFlight, fewBytes)))
 	w.roundTrips = min(max(w.roundTrips, least), roundTrips)
 	w.reportedBase = w.roundTrips + sync
+
+	measured := roundTrips + sync
+	w.leastBase = max(min(cmp.Or(w.leastBase, measured), measured), sync)
 }
 
 func (w *window) base() time.Duration { return max(w.ownBase, w.reportedBase) }
 
 // sample is what the end of a call shows of the pipeline.
 type sample struct {
-	bytes           int
+	bytes, met      int // see Pass
 	latency, target time.Duration
 	isLoaded        bool          // the call was not alone
+	sawPunctual     bool          // during its life, another call of its lane was delivered within the target
 	silence         time.Duration // for which the pipeline has been busy since its last delivery
 }
 
-// isLate reports whether the load has delayed the call. A call that was alone has met a hiccup instead.
-func (s sample) isLate() bool { return s.isLoaded && s.latency > s.target }
+// isLate reports whether the load has delayed the call. A call that was alone has met a hiccup instead. And one that
+// comes just after a commit has begun takes up to twice as long as the punctual ones, however small the window is.
+func (s sample) isLate() bool {
+	if s.sawPunctual {
+		return s.isLoaded && s.latency > 2*s.target
+	}
+	return s.isLoaded && s.latency > s.target
+}
 
 // throughput is a moving average of a pipeline's work, over about two latencies. Deliveries come in batches, whose
 // first call brings all of the time and little of the bytes. So the average errs on the low side.
@@ -136,10 +150,17 @@ func (w *window) recordDelivery(s sample) {
 	w.recent = w.recent.with(s)
 
 	// A call that was much quicker than the target proves little about a full window.
-	shortest := min(w.target()-w.slack, s.target) / maxGrowth
-	rate := w.recent.bytes / max(w.recent.seconds, max(shortest, time.Millisecond).Seconds())
+	shortest := max(min(w.target()-w.slack, s.target)/maxGrowth, time.Millisecond)
+	rate := w.recent.bytes / max(w.recent.seconds, shortest.Seconds())
 	if rate > w.rate || s.isLate() {
 		w.setRate(rate)
+	}
+
+	// After a hiccup the rate is only what callers have offered, and the throughput would never correct that. A call
+	// that has hardly been delayed shows that the pipeline takes what the call has met.
+	shown := float64(s.met) / max(s.latency, shortest).Seconds()
+	if shown > w.rate && s.latency <= w.leastBase*3/2 {
+		w.setRate(shown)
 	}
 
 	if s.latency > w.latency {

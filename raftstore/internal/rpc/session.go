@@ -29,6 +29,8 @@ type SessionSource interface {
 	Current(ctx context.Context) (*Session, error)
 	// DialLeader returns a new session with the leader, which the caller closes.
 	DialLeader(ctx context.Context) (*Session, error)
+	// TakeBase is [Session.TakeBase] of the current session. It returns nil if there is none.
+	TakeBase() *admission.Base
 }
 
 // Dialer opens sessions.

@@ -37,6 +37,39 @@ func TestMissedDeadlineOnALongLinkIsNoOverload(t *testing.T) {
 	}
 }
 
+// The disks are busy all the time, so a call first waits for the commit before its own. That is no overload either.
+func TestDeadlineOfThreeCommitsIsNoOverload(t *testing.T) {
+	for _, at := range []string{"leader", "follower", "client"} {
+		inOverloadLab(t, at, func(l *overloadLab) {
+			const syncTime, size = 40 * time.Millisecond, 4 << 10
+			l.throttleDisks()
+			l.slowSyncs(syncTime)
+
+			light := workload{warmUp: time.Second, length: 5 * time.Second, call: putNoise(l.at(at), size)}
+			light.deadline = 3 * (syncTime + size*time.Second/labRate)
+			if got := light.offer(labRate / 5 / size); got.shed > got.ok/10 || got.failed() > got.ok/5 {
+				l.Error(got)
+			}
+		})
+	}
+}
+
+// The callers do not wait for each other, so a batch that waits for them to come back only leaves the disks idle.
+func TestSteadyArrivalsTakeTwoSyncs(t *testing.T) {
+	for _, at := range []string{"leader", "follower"} {
+		inOverloadLab(t, at, func(l *overloadLab) {
+			const syncTime = 20 * time.Millisecond
+			l.slowSyncs(syncTime)
+
+			steady := workload{warmUp: 10 * syncTime, length: 50 * syncTime, call: putNoise(l.at(at), 10)}
+			steady.deadline = syncTime * 17 / 8
+			if got := steady.offer(1000); got.failed() > got.ok/5 {
+				l.Error(got)
+			}
+		})
+	}
+}
+
 // The callers wait for each other, so their load fits again as soon as the others' has ended.
 func TestSheddingEndsWithTheOverload(t *testing.T) {
 	scale.Gate(t)

@@ -259,28 +259,32 @@ func TestGoodputOfCallsThatAreCanceled(t *testing.T) {
 	})
 }
 
-// One write of each client takes the link for longer than a deadline.
+// Each client measures the others' queue. With the larger values, one write of each takes the link for two deadlines.
 func TestClientsShareTheirServersLink(t *testing.T) {
 	scale.Gate(t)
-	inOverloadLab(t, "link", func(l *overloadLab) {
-		const size = 64 << 10
-		var puts []func(context.Context, int) error
-		for i := range 40 {
-			name := fmt.Sprint("c", i)
-			puts = append(puts, putNoise(l.connect(name, l.cluster.Network(name), l.leader), size))
-		}
-		l.linkOf(l.leader).down.rate.Store(labRate)
+	for size, clients := range map[int]int{8 << 10: 40, 64 << 10: 60} {
+		inOverloadLab(t, fmt.Sprint(size), func(l *overloadLab) {
+			var puts []func(context.Context, int) error
+			for i := range clients {
+				name := fmt.Sprint("c", i)
+				puts = append(puts, putNoise(l.connect(name, l.cluster.Network(name), l.leader), size))
+			}
+			l.linkOf(l.leader).down.rate.Store(labRate)
 
-		over := workload{warmUp: 10 * time.Second, length: 10 * time.Second, deadline: time.Second}
-		over.call = func(ctx context.Context, i int) error { return puts[i%len(puts)](ctx, i) }
-		got := over.offer(5 * labRate / size)
-		if got.ok*size < 10*labRate*7/10 {
-			l.Error(got)
-		}
+			over := workload{warmUp: 10 * time.Second, length: 25 * time.Second, deadline: time.Second}
+			over.call = func(ctx context.Context, i int) error { return puts[i%len(puts)](ctx, i) }
+			got := over.offer(float64(5 * labRate / size))
+			if got.ok*size < 25*labRate*7/10 || got.unknown > got.failed()/10 {
+				l.Error(got)
+			}
 
-		time.Sleep(2 * over.deadline)
-		l.expectPrompt(l.client)
-	})
+			time.Sleep(2 * over.deadline)
+			after := workload{length: 2 * time.Second, deadline: over.deadline, call: over.call}
+			if got := after.loop(1); got.failed() > 0 || got.slowest > over.deadline/4 {
+				l.Errorf("after the overload: %v", got)
+			}
+		})
+	}
 }
 
 // lockHolder is a client of the leader that holds a lock.

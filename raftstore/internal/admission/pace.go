@@ -1,0 +1,51 @@
+package admission
+
+import (
+	"math/rand/v2"
+	"time"
+)
+
+// If many gates share a narrow link, one large call of each can be more than it carries before their deadline. So a
+// lane can have less than one call in flight, by a pause after each. The gates do not know of each other. Each
+// lengthens its pause quickly while its single call is late, and shortens it slowly otherwise, so few calls are late.
+//
+// Example. A link carries 32 calls a second, and 100 gates have a deadline of 1 s. One call of each takes 3 s, so each
+// then pauses for 3 s on average. The link now has about 16 calls at a time, which take half a second.
+
+// longestPause bounds a lane's pause, in budgets.
+const longestPause = 8
+
+// pace adapts a lane's pause to a call that has ended, and begins it.
+func (g *Gate) pace(l *lane, latency, budget, now time.Duration) {
+	switch {
+	case latency > budget/3*2 && now < l.hurriedUntil:
+		l.pause = min(l.pause+latency, longestPause*min(budget, time.Minute))
+	case l.pause <= latency/2:
+		l.pause = 0
+		return
+	case latency < budget/4: // the link has room for many more
+		l.pause /= 2
+	default:
+		l.pause -= l.pause / 20
+	}
+
+	// Calls that share a link end together. With less jitter, the next ones would begin together too.
+	wait := rand.N(2*l.pause + 1)
+	l.pausedUntil = now + wait
+	time.AfterFunc(wait, func() {
+		g.mu.Lock()
+		defer g.mu.Unlock()
+		g.admitWaiting(g.now())
+	})
+}
+
+// endNeedlessPause keeps a pause from outlasting the overload. Reports must have met no queue worth speaking of for two
+// budgets, since one empty moment would release all gates at once. Call it as a call arrives.
+func (g *Gate) endNeedlessPause(p *Pass) {
+	switch l := &g.lanes[p.lane]; {
+	case g.window.reportedBase-g.window.leastBase > p.budget/32:
+		l.sawQueueAt = p.arrivedAt
+	case (p.arrivedAt-l.sawQueueAt)/2 >= p.budget:
+		l.pause, l.pausedUntil = 0, 0
+	}
+}
