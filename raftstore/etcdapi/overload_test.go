@@ -3,13 +3,16 @@ package etcdapi_test
 import (
 	"context"
 	"fmt"
+	"net"
 	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/status"
 
 	"github.com/clusterparts/clusterparts/internal/testing/scale"
@@ -133,5 +136,58 @@ func TestOverloadIsResourceExhausted(t *testing.T) {
 				l.Errorf("%s was shed, and applied", key)
 			}
 		}
+	})
+}
+
+// narrowConn takes the time that its writes need at 2 MiB a second.
+type narrowConn struct{ net.Conn }
+
+func (c narrowConn) Write(b []byte) (int, error) {
+	time.Sleep(time.Duration(len(b)) * time.Second / (2 << 20))
+	return c.Conn.Write(b)
+}
+
+// The puts queue inside the client, where the server cannot shed them, so nearly all of them time out.
+func TestClientThatFloodsItsLinkKeepsItsLease(t *testing.T) {
+	inLab(t, 1, func(l *lab) {
+		defer time.Sleep(time.Second) // for the connection's last write
+		conn := must(grpc.NewClient("passthrough:///"+l.serve(l.Names()[0], etcdapi.Config{}).Addr().String(),
+			grpc.WithTransportCredentials(insecure.NewCredentials()),
+			grpc.WithContextDialer(func(ctx context.Context, addr string) (net.Conn, error) {
+				raw, err := l.Network("app").DialContext(ctx, "tcp", addr)
+				return narrowConn{raw}, err
+			})))
+		defer conn.Close()
+
+		put := func(value []byte, deadline time.Duration) error {
+			ctx, cancel := context.WithTimeout(l.ctx, deadline)
+			defer cancel()
+			return errorOf(pb.NewKVClient(conn).Put(ctx, &pb.PutRequest{Key: []byte("k"), Value: value}))
+		}
+
+		leases := pb.NewLeaseClient(conn)
+		lease := must(leases.LeaseGrant(l.ctx, &pb.LeaseGrantRequest{TTL: 5}))
+		renewals := must(leases.LeaseKeepAlive(l.ctx))
+
+		var flood sync.WaitGroup
+		defer flood.Wait()
+		flood.Go(func() {
+			value := make([]byte, 64<<10)
+			for range 1000 { // three times the link's rate, for ten seconds
+				flood.Go(func() { _ = put(value, time.Second) })
+				time.Sleep(10 * time.Millisecond)
+			}
+		})
+
+		for began := time.Now(); time.Since(began) < 10*time.Second; time.Sleep(time.Second) {
+			l.expectError("renewing", renewals.Send(&pb.LeaseKeepAliveRequest{ID: lease.ID}), nil)
+			if must(renewals.Recv()).TTL <= 0 {
+				l.Fatal("the lease has ended")
+			}
+		}
+
+		flood.Wait()
+		time.Sleep(time.Second)
+		l.expectError("a put after the flood", put(nil, 100*time.Millisecond), nil)
 	})
 }
