@@ -16,6 +16,10 @@ const (
 	maxWindow = 8 << 20
 	// minWindow is the lowest such limit.
 	minWindow = 256 << 10
+
+	// baseMemory is for how long a node keeps its shortest round trips. Only a few gates share its links, so it can
+	// follow a change of the quorum much sooner than a client does.
+	baseMemory = 3 * time.Second
 )
 
 // windowBytes limits a node's writes in flight. Each is in memory several times, on every replica, so the limit is
@@ -68,7 +72,9 @@ func (p *proposer) measureBase(reads *readRounds) {
 	began := time.Now()
 	reads.joinNext(func(_ uint64, err error) {
 		if err == nil {
-			p.gate.ReportBase(admission.Base{RoundTrips: time.Since(began), Sync: p.node.logs.SyncTime()})
+			base := admission.Base{RoundTrips: time.Since(began), Sync: p.node.logs.SyncTime()}
+			base.LeastRoundTrips = p.roundTrips.Update(base.RoundTrips, baseMemory)
+			p.gate.ReportBase(base)
 		}
 		p.isMeasuring.Store(false)
 	})

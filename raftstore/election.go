@@ -123,12 +123,12 @@ func newHoldBackoff(s host) retry.Backoff {
 }
 
 // repeatWhileOverloaded runs f until it returns anything but ErrOverloaded. A resignation and a campaign would only add
-// writes to the load.
+// writes to the load. But if this replica lags, another node would do better.
 func (h *Held) repeatWhileOverloaded(ctx context.Context, name string, f func(context.Context, *Held) error) error {
 	backoff := newHoldBackoff(h.lease.host)
 	for {
 		err := f(ctx, h)
-		if !errors.Is(err, ErrOverloaded) || ctx.Err() != nil {
+		if !errors.Is(err, ErrOverloaded) || errors.Is(err, errReplicaLags) || ctx.Err() != nil {
 			return err
 		}
 

@@ -2,11 +2,14 @@ package raftstore
 
 import (
 	"context"
+	"errors"
 	"sync/atomic"
 	"time"
 
 	"github.com/clusterparts/clusterparts/raftstore/internal/admission"
 )
+
+var errReplicaLags = errors.New("this replica is behind the leader")
 
 // lagGuard holds back the writes whose results this replica would apply only after their deadlines. The gate cannot do
 // that: it limits this node's own writes, while a follower that is slower than the quorum lags by those of all nodes.
@@ -70,9 +73,6 @@ func (g *lagGuard) measureLag(enough time.Duration) {
 	}
 }
 
-// isBehind reports whether the replica is known to lag.
-func (g *lagGuard) isBehind() bool { return g.current.Load() != nil }
-
 func (g *lagGuard) publish(m *lagMeasurement) {
 	if old := g.current.Swap(m); old != nil {
 		close(old.replaced)
@@ -95,7 +95,7 @@ func (g *lagGuard) awaitReplica(ctx context.Context) error {
 	for hasQuorum := false; m != nil && m.lag() >= time.Until(deadline); m = g.current.Load() {
 		if hasQuorum {
 			g.shed.Add(1)
-			return notBegunError(ctx, admission.ErrShed)
+			return wrapErrors(notBegunError(ctx, admission.ErrShed), errReplicaLags)
 		}
 
 		select {

@@ -23,14 +23,15 @@ type proposer struct {
 	node *raftNode
 	life *lifecycle
 
-	lag         *lagGuard        // holds this node's calls back while its replica is far behind
-	gate        *admission.Gate  // admits this node's calls to the queue
-	queue       *proposals.Queue // this node's calls
-	raisedLimit atomic.Int64     // by Store.RaiseTxnLimit
-	results     resultLimiter    // of Store.Txn; clients have their own
-	pauseNext   atomic.Bool      // runSendLoop pauses before its next attempt
-	isMeasuring atomic.Bool      // see measureBase
-	bulkCalls   atomic.Int64     // groups on the bulk connection that the leader has not answered
+	lag         *lagGuard         // holds this node's calls back while its replica is far behind
+	gate        *admission.Gate   // admits this node's calls to the queue
+	queue       *proposals.Queue  // this node's calls
+	raisedLimit atomic.Int64      // by Store.RaiseTxnLimit
+	results     resultLimiter     // of Store.Txn; clients have their own
+	pauseNext   atomic.Bool       // runSendLoop pauses before its next attempt
+	isMeasuring atomic.Bool       // see measureBase
+	roundTrips  admission.Minimum // only measureBase uses it
+	bulkCalls   atomic.Int64      // groups on the bulk connection that the leader has not answered
 
 	groups       chan proposals.Group // on the leader: waiting for the next log entry
 	transferring atomic.Bool          // a leadership transfer is in progress, so groups are refused
@@ -41,7 +42,7 @@ type proposer struct {
 func newProposer(n *raftNode, reads *readIndexer) *proposer {
 	return &proposer{
 		node: n, life: n.life, gate: admission.New(n.cfg.windowBytes()), queue: proposals.NewQueue(),
-		results: newResultLimiter(), groups: make(chan proposals.Group, 256), lag: reads.lag,
+		results: newResultLimiter(), groups: make(chan proposals.Group, 256), lag: &lagGuard{node: n, reads: reads},
 	}
 }
 

@@ -32,7 +32,6 @@ type readIndexer struct {
 	node   *raftNode
 	life   *lifecycle
 	rounds *readRounds
-	lag    *lagGuard
 
 	quickest []datadir.NodeID // the voters that confirmed the last round; only runReadLoop uses it
 }
@@ -45,7 +44,6 @@ var errUnconfirmed = errors.New("raftstore: leadership not confirmed")
 func newReadIndexer(n *raftNode) *readIndexer {
 	r := &readIndexer{node: n, life: n.life}
 	r.rounds = newReadRounds(r.fetchReadIndex)
-	r.lag = &lagGuard{node: n, reads: r}
 	return r
 }
 
@@ -80,10 +78,8 @@ func (r *readIndexer) linearizableView(ctx context.Context) (*mvcc.View, error) 
 			return v, nil
 		case r.life.isStopping():
 			return nil, r.life.stopReason()
-		case errors.Is(err, context.DeadlineExceeded) && r.lag.isBehind(): // the leader has just responded
-			return nil, wrapErrors(ErrOverloaded, err)
 		default:
-			return nil, wrapErrors(ErrNoLeader, err)
+			return nil, wrapErrors(ErrNoLeader, wrapErrors(errReplicaLags, err))
 		}
 	}
 }

@@ -50,15 +50,14 @@ func (r *Remote) enterGate(ctx context.Context, gate *admission.Gate, work admis
 	switch {
 	case err == nil:
 		return pass, nil
+	case r.life.isStopping():
+		return pass, r.life.stopReason()
 	case errors.Is(err, ErrOverloaded):
 		r.gates.shed.Add(1)
 		return pass, err
 	}
 
 	if s, cause := r.sessions.Current(ctx); s == nil { // ctx has ended, so this does not wait
-		if err := r.life.errIfStopping(); err != nil {
-			return pass, err
-		}
 		return pass, wrapErrors(ErrNoLeader, cause)
 	}
 	return pass, err

@@ -117,6 +117,41 @@ func TestDeposedLeaderCommitsNothing(t *testing.T) {
 	})
 }
 
+// The request that replaces the old leader's last entry has a commit index beyond that entry.
+func TestReplacedEntryIsNotCommittedFirst(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, ctx context.Context) {
+		c := raftstoretest.New(t, 3)
+		old := c.Leader()
+		name := old.Stats().Name
+		mustPut(t, ctx, old, "x", "1")
+		time.Sleep(time.Second)
+
+		for _, n := range c.Names() {
+			if n != name {
+				c.Cut(name, n)
+				c.Cut(n, name)
+			}
+		}
+
+		late := make(chan error, 1)
+		go func() { _, err := old.Put(ctx, "who", []byte("old"), raftstore.IfAbsent()); late <- err }()
+		var next *raftstore.Store
+		c.Until("a new leader", func() bool { next = c.Leader(); return next != old })
+		mustPut(t, ctx, next, "who", "new", raftstore.IfAbsent())
+
+		// This leader would repeat its first request, whose commit index is still low.
+		c.Crash(next.Stats().Name)
+		c.Restart(next.Stats().Name)
+		mustPut(t, ctx, c.Node(next.Stats().Name), "x", "2")
+
+		c.Heal()
+		if err := <-late; !errors.Is(err, raftstore.ErrConflict) {
+			t.Errorf("the second who was to be first: %v", err)
+		}
+		wantValue(t, ctx, old, "who", "new")
+	})
+}
+
 // A heartbeat from a later term must not make a leader append entries in that term, where they would collide with the
 // new leader's.
 func TestHeartbeatOfALaterTerm(t *testing.T) {

@@ -6,6 +6,7 @@ import (
 	"net"
 	"sync"
 	"sync/atomic"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -170,11 +171,16 @@ func TestClientThatFloodsItsLinkKeepsItsLease(t *testing.T) {
 		renewals := must(leases.LeaseKeepAlive(l.ctx))
 
 		var flood sync.WaitGroup
+		var failed atomic.Int64
 		defer flood.Wait()
 		flood.Go(func() {
 			value := make([]byte, 64<<10)
 			for range 1000 { // three times the link's rate, for ten seconds
-				flood.Go(func() { _ = put(value, time.Second) })
+				flood.Go(func() {
+					if put(value, time.Second) != nil {
+						failed.Add(1)
+					}
+				})
 				time.Sleep(10 * time.Millisecond)
 			}
 		})
@@ -187,6 +193,10 @@ func TestClientThatFloodsItsLinkKeepsItsLease(t *testing.T) {
 		}
 
 		flood.Wait()
+		if failed.Load() < 500 {
+			l.Errorf("only %d puts have failed, which is no overload", failed.Load())
+		}
+
 		time.Sleep(time.Second)
 		l.expectError("a put after the flood", put(nil, 100*time.Millisecond), nil)
 	})

@@ -68,26 +68,6 @@ func (g *Gate) Stats() (waiting int, shed uint64) {
 	return g.waiting, g.shed
 }
 
-// Base is how long a call would take in an empty pipeline.
-type Base struct{ RoundTrips, Sync time.Duration }
-
-// NeedsBase reports whether the gate is too busy to measure the base itself. It would then miss that a distant voter
-// now completes the quorum, or that syncs have become slow.
-func (g *Gate) NeedsBase() bool {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	return g.waiting > 0 || g.inFlight > leastWindow
-}
-
-// ReportBase passes on a measurement that has bypassed the pipeline.
-func (g *Gate) ReportBase(b Base) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-
-	g.window.recordReport(b.RoundTrips, b.Sync, g.inFlight)
-	g.admitWaiting(g.now())
-}
-
 // Enter waits until the call may begin. Unless there is an error, the caller must call Leave. Errors: ErrShed, only if
 // ctx has a deadline; and ctx's.
 func (g *Gate) Enter(ctx context.Context, work Work) (Pass, error) {
@@ -101,7 +81,6 @@ func (g *Gate) Enter(ctx context.Context, work Work) (Pass, error) {
 	}
 	p.lane = laneOf(p.cost, work.IsVital, p.budget)
 	g.hurry.noteArrival(&p, &g.window)
-	g.endNeedlessPause(&p)
 
 	if g.occupied == 0 && g.mayEnter(&p, now) {
 		g.admit(&p, now)

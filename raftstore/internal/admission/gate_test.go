@@ -209,7 +209,7 @@ func TestIdleGateAdmitsAnyCall(t *testing.T) {
 	})
 }
 
-// A server that sheds is silent for half of a call's budget, which is no outage.
+// A server that sheds is silent for much of a call's budget, which is no outage.
 func TestRejectionFurtherOnIsNoOutage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g, work := New(leastWindow), Work{Bytes: 64 << 10}

@@ -54,13 +54,13 @@ type lane struct {
 	served      int64 // the position in the fair order up to which the lane has been served
 	inFlight    int   // bytes
 
-	sawQueueAt time.Duration // see Gate.endNeedlessPause
 	punctualAt time.Duration // when a call was last delivered within the target
 
 	overloadedAt, overloadedUntil time.Duration
 	hurriedUntil                  time.Duration // the window follows its budgets, also in the order of arrival
 	patience                      time.Duration // see noteCancellation
 	pause, pausedUntil            time.Duration // see Gate.pace
+	pacedBudget, sawQueueAt       time.Duration // see endNeedlessPause
 }
 
 func (l *lane) isOverloaded(now time.Duration) bool { return now < l.overloadedUntil }

@@ -12,14 +12,15 @@ import (
 // Example. A link carries 32 calls a second, and 100 gates have a deadline of 1 s. One call of each takes 3 s, so each
 // then pauses for 3 s on average. The link now has about 16 calls at a time, which take half a second.
 
-// longestPause bounds a lane's pause, in budgets.
+// longestPause bounds a lane's average pause, in budgets.
 const longestPause = 8
 
 // pace adapts a lane's pause to a call that has ended, and begins it.
 func (g *Gate) pace(l *lane, latency, budget, now time.Duration) {
 	switch {
 	case latency > budget/3*2 && now < l.hurriedUntil:
-		l.pause = min(l.pause+latency, longestPause*min(budget, time.Minute))
+		l.pacedBudget = min(budget, time.Minute)
+		l.pause = min(l.pause+latency, longestPause*l.pacedBudget)
 	case l.pause <= latency/2:
 		l.pause = 0
 		return
@@ -39,13 +40,13 @@ func (g *Gate) pace(l *lane, latency, budget, now time.Duration) {
 	})
 }
 
-// endNeedlessPause keeps a pause from outlasting the overload. Reports must have met no queue worth speaking of for two
-// budgets, since one empty moment would release all gates at once. Call it as a call arrives.
-func (g *Gate) endNeedlessPause(p *Pass) {
-	switch l := &g.lanes[p.lane]; {
-	case g.window.reportedBase-g.window.leastBase > p.budget/32:
-		l.sawQueueAt = p.arrivedAt
-	case (p.arrivedAt-l.sawQueueAt)/2 >= p.budget:
+// endNeedlessPause keeps a pause from outlasting the overload. queue is the delay that a report has met. Reports must
+// have met none worth speaking of for two budgets, since one empty moment would release all gates at once.
+func (l *lane) endNeedlessPause(queue, now time.Duration) {
+	switch {
+	case queue > l.pacedBudget/32:
+		l.sawQueueAt = now
+	case now-l.sawQueueAt >= 2*l.pacedBudget:
 		l.pause, l.pausedUntil = 0, 0
 	}
 }

@@ -34,7 +34,7 @@ type window struct {
 	ownBase      time.Duration // the latency of the last call that was alone
 	reportedBase time.Duration // see Gate.ReportBase
 	roundTrips   time.Duration // its part for the network
-	// leastBase is the shortest base ever, but at least a sync. Unlike the base, it has no other gate's queue in it.
+	// leastBase is the shortest recent base. Unlike the base, it has no other gate's queue in it.
 	leastBase time.Duration
 	latency   time.Duration // of recent calls; it rises quickly and falls slowly
 }
@@ -105,15 +105,13 @@ func (w *window) recordBase(latency time.Duration, wasAlone bool) {
 
 // recordReport takes round trips that may have queued behind the bytes in flight, in a link's buffers. So they are at
 // most what was measured, and at least the part of that in which a few bytes got through.
-func (w *window) recordReport(roundTrips, sync time.Duration, inFlight int) {
+func (w *window) recordReport(b Base, inFlight int) {
 	const fewBytes = 32 << 10
 
-	least := time.Duration(float64(roundTrips) * fewBytes / float64(max(inFlight, fewBytes)))
-	w.roundTrips = min(max(w.roundTrips, least), roundTrips)
-	w.reportedBase = w.roundTrips + sync
-
-	measured := roundTrips + sync
-	w.leastBase = max(min(cmp.Or(w.leastBase, measured), measured), sync)
+	least := time.Duration(float64(b.RoundTrips) * fewBytes / float64(max(inFlight, fewBytes)))
+	w.roundTrips = min(max(w.roundTrips, least), b.RoundTrips)
+	w.reportedBase = w.roundTrips + b.Sync
+	w.leastBase = min(w.roundTrips, b.LeastRoundTrips) + b.Sync
 }
 
 func (w *window) base() time.Duration { return max(w.ownBase, w.reportedBase) }

@@ -66,6 +66,9 @@ type Session struct {
 	lastID    uint64
 	isRetired bool
 	hasEnded  bool
+
+	leader     string // to which roundTrips have gone
+	roundTrips admission.Minimum
 }
 
 // Dial connects to a node. ctx does not limit the lifetime of the session.
@@ -150,6 +153,21 @@ func (s *Session) TakeBase() *admission.Base {
 		return nil
 	}
 	return s.base.Swap(nil)
+}
+
+// baseMemory is for how long a session keeps its shortest round trips. An overload that lasts longer makes each client
+// take the others' queue for the distance.
+const baseMemory = 5 * time.Minute
+
+func (s *Session) recordBase(roundTrips time.Duration, status *ServerStatus) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	if status.Leader != s.leader {
+		s.leader, s.roundTrips = status.Leader, admission.Minimum{}
+	}
+	least := s.roundTrips.Update(roundTrips, baseMemory)
+	s.base.Store(&admission.Base{RoundTrips: roundTrips, LeastRoundTrips: least, Sync: status.SyncTime})
 }
 
 // Drain closes the session without making outcomes unknown where it can help it. Calls that can be repeated fail at
@@ -487,7 +505,7 @@ func (s *Session) AskStatus(ctx context.Context, wait time.Duration) (status Ser
 		s.takesParts.Store(true)
 	}
 	if status.IsReady { // the call has gone to the leader and its quorum, as a write does
-		s.base.Store(&admission.Base{RoundTrips: time.Since(began), Sync: status.SyncTime})
+		s.recordBase(time.Since(began), &status)
 	}
 
 	s.AdvanceTickets(status.TicketsSince)

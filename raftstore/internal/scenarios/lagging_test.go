@@ -59,12 +59,6 @@ func TestLaggingFollowerBeginsNoWriteInVain(t *testing.T) {
 					l.Errorf("%s, after %v: %v", s.Stats().Name, took, err)
 				}
 			}
-
-			ctx, cancel := context.WithTimeout(l.Context(), deadline)
-			defer cancel()
-			if _, err := l.follower.Get(ctx, "k"); !errors.Is(err, raftstore.ErrOverloaded) {
-				l.Errorf("a read: %v", err)
-			}
 			if stats := l.follower.Stats(); stats.Shed != 2 || stats.Unknown != 0 {
 				l.Errorf("the follower counts %d writes as shed, and %d as unknown", stats.Shed, stats.Unknown)
 			}
@@ -80,6 +74,40 @@ func TestLaggingFollowerBeginsNoWriteInVain(t *testing.T) {
 			l.check(putWithin(l.follower, "caught up", deadline))
 		})
 	}
+}
+
+// The follower could go on renewing its lease, while none of its work gets done.
+func TestLeadLeavesALaggingFollower(t *testing.T) {
+	inOverloadLab(t, "disk", func(l *overloadLab) {
+		ctx, cancel := context.WithTimeout(l.Context(), 20*time.Second)
+		var leading sync.WaitGroup
+		defer leading.Wait()
+		defer cancel()
+
+		leading.Go(func() {
+			_ = l.follower.Lead(ctx, "job", nil, func(ctx context.Context, _ *raftstore.Held) error {
+				for ctx.Err() == nil {
+					time.Sleep(2 * time.Second) // the lag has grown by then, so no write is begun in vain
+					if err := putWithin(l.follower, "work", 200*time.Millisecond); err != nil {
+						return err
+					}
+				}
+				return nil
+			})
+		})
+		time.Sleep(100 * time.Millisecond)
+
+		slowFollowers["disk"](l)
+		defer l.outrunFollower(5 * time.Second)()
+
+		soon, cancelSoon := context.WithTimeout(ctx, 4*time.Second)
+		defer cancelSoon()
+		hasLed := false
+		_ = l.leader.Lead(soon, "job", nil, func(context.Context, *raftstore.Held) error { hasLed = true; return nil })
+		if !hasLed {
+			l.Error("the follower has kept the leadership")
+		}
+	})
 }
 
 func TestLaggingFollowerShedsNothingWithoutAQuorum(t *testing.T) {

@@ -24,6 +24,7 @@ func TestMissedDeadlineOnALongLinkIsNoOverload(t *testing.T) {
 	for _, at := range []string{"follower", "client"} {
 		inOverloadLab(t, at, func(l *overloadLab) {
 			const roundTrip = 40 * time.Millisecond
+			l.check(putNoise(l.at(at), 0)(l.Context(), 0)) // the gate has known a shorter way
 			for _, node := range l.cluster.Names() {
 				l.cluster.Delay(l.leader.Stats().Name, node, roundTrip/2)
 			}
