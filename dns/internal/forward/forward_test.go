@@ -352,6 +352,14 @@ func TestTimeout(t *testing.T) {
 			w.Errorf("by default, took %v", r.took)
 		}
 	})
+
+	// Neither a try nor the stale answer is due at this time.
+	const odd = 2345 * time.Millisecond
+	runTestbed(t, Config{Timeout: odd}, []func(query){silent}, func(w *testbed) {
+		if r := w.resolve("www.example.org.", mdns.TypeA); r.took != odd {
+			w.Errorf("with a timeout of %v, took %v", odd, r.took)
+		}
+	})
 }
 
 // After an error reply the next upstream is tried.
