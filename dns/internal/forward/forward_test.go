@@ -353,11 +353,11 @@ func TestTimeout(t *testing.T) {
 		}
 	})
 
-	// Neither a try nor the stale answer is due at this time.
-	const odd = 2345 * time.Millisecond
-	runTestbed(t, Config{Timeout: odd}, []func(query){silent}, func(w *testbed) {
-		if r := w.resolve("www.example.org.", mdns.TypeA); r.took != odd {
-			w.Errorf("with a timeout of %v, took %v", odd, r.took)
+	// The second try would be due only later.
+	const short = 30 * time.Millisecond
+	runTestbed(t, Config{Timeout: short}, []func(query){silent}, func(w *testbed) {
+		if r := w.resolve("www.example.org.", mdns.TypeA); r.took != short {
+			w.Errorf("with a timeout of %v, took %v", short, r.took)
 		}
 	})
 }

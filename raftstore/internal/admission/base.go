@@ -5,7 +5,7 @@ import "time"
 // Base is how long a call would take in an empty pipeline.
 type Base struct {
 	RoundTrips, Sync time.Duration
-	// LeastRoundTrips are the shortest recent ones, from a Minimum. RoundTrips may have met other gates' bytes in a link.
+	// LeastRoundTrips come from a Minimum. RoundTrips may have met other gates' bytes in a link.
 	LeastRoundTrips time.Duration
 }
 
