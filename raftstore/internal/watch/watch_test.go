@@ -224,6 +224,10 @@ func TestCursors(t *testing.T) {
 			}
 
 			if rng.Intn(3) > 0 {
+				if seed%2 == 0 { // no backlog fits, so cursors are lost
+					s.view.Settings.History = 0
+				}
+
 				was := h.Seen()
 				var wakes []<-chan struct{}
 				for _, f := range all {
