@@ -28,13 +28,17 @@ func newClientGates() *clientGates {
 	}
 }
 
-// reportBase passes on what a status call has measured.
-func (g *clientGates) reportBase(b admission.Base) {
-	g.writes.ReportBase(b)
+// reportBase tells the gates what a status call has measured since the last time, if anything.
+func (r *Remote) reportBase() {
+	base := r.sessions.TakeBase()
+	if base == nil {
+		return
+	}
+	r.gates.writes.ReportBase(*base)
 
-	b.Sync = 0
-	g.reads.ReportBase(b)
-	g.localReads.ReportBase(b)
+	base.Sync = 0
+	r.gates.reads.ReportBase(*base)
+	r.gates.localReads.ReportBase(*base)
 }
 
 // Shed returns how many calls have ended with ErrOverloaded.
@@ -42,13 +46,14 @@ func (r *Remote) Shed() uint64 { return r.gates.shed.Load() + r.life.shedUpdates
 
 // enterGate waits until a call may begin. If the client has no server, the error says why.
 func (r *Remote) enterGate(ctx context.Context, gate *admission.Gate, work admission.Work) (admission.Pass, error) {
-	if base := r.sessions.TakeBase(); base != nil {
-		r.gates.reportBase(*base)
+	if gate.MayPause() {
+		r.reportBase()
 	}
 
 	pass, err := enterGate(ctx, gate, work)
 	switch {
 	case err == nil:
+		r.reportBase() // only now, since the gate judges the report by the bytes that it lets be in flight
 		return pass, nil
 	case r.life.isStopping():
 		return pass, r.life.stopReason()

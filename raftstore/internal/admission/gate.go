@@ -7,6 +7,7 @@ import (
 	"errors"
 	"math/bits"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -25,6 +26,8 @@ const callOverhead = 128
 // Gate stands before one pipeline. It is safe for concurrent use.
 type Gate struct {
 	epoch time.Time // all other times count from it
+
+	pausedUntil atomic.Int64 // the latest of all lanes; 0 if none has ever paused
 
 	mu           sync.Mutex
 	window       window

@@ -33,11 +33,18 @@ func (g *Gate) pace(l *lane, latency, budget, now time.Duration) {
 	// Calls that share a link end together. With less jitter, the next ones would begin together too.
 	wait := rand.N(2*l.pause + 1)
 	l.pausedUntil = now + wait
+	g.pausedUntil.Store(max(g.pausedUntil.Load(), int64(l.pausedUntil)))
 	time.AfterFunc(wait, func() {
 		g.mu.Lock()
 		defer g.mu.Unlock()
 		g.admitWaiting(g.now())
 	})
+}
+
+// MayPause reports whether a lane may be in a pause, which only ReportBase can cut short.
+func (g *Gate) MayPause() bool {
+	until := time.Duration(g.pausedUntil.Load())
+	return until != 0 && g.now() < until
 }
 
 // endNeedlessPause keeps a pause from outlasting the overload. queue is the delay that a report has met. Reports must

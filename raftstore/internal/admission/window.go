@@ -35,8 +35,9 @@ type window struct {
 	reportedBase time.Duration // see Gate.ReportBase
 	roundTrips   time.Duration // its part for the network
 	// leastBase is the shortest recent base. Unlike the base, it has no other gate's queue in it.
-	leastBase time.Duration
-	latency   time.Duration // of recent calls; it rises quickly and falls slowly
+	leastBase       time.Duration
+	leastRoundTrips time.Duration // its part for the network
+	latency         time.Duration // of recent calls; it rises quickly and falls slowly
 }
 
 const (
@@ -70,10 +71,10 @@ func (w *window) setRate(rate float64) {
 func (w *window) target() time.Duration { return max(basesPerTarget*w.base(), leastTarget) + w.slack }
 
 // targetWithin returns the target for overloaded calls with this budget. The rest of it is for waiting, and for errors
-// of the estimate. But a call may take two and a half bases however few bytes are in flight, so a shorter target would
-// shrink the window to nothing.
+// of the estimate. But a call may take two and a half round trips however few bytes are in flight, so a shorter target
+// would shrink the window to nothing. A sync does not count, since that of a crawling disk is mostly time for bytes.
 func (w *window) targetWithin(budget time.Duration) time.Duration {
-	return min(w.target(), max(budget/5*3, min(w.leastBase*5/2, budget/5*4)))
+	return min(w.target(), max(budget/5*3, min(w.leastRoundTrips*5/2, budget/5*4)))
 }
 
 // targetBeside returns the target for bulk calls beside small ones with this budget. A small call may wait for two
@@ -100,7 +101,7 @@ func (w *window) recordBase(latency time.Duration, wasAlone bool) {
 		w.ownBase = latency
 	}
 	w.reportedBase, w.roundTrips = min(w.reportedBase, latency), min(w.roundTrips, latency)
-	w.leastBase = min(cmp.Or(w.leastBase, latency), latency)
+	w.leastBase, w.leastRoundTrips = min(cmp.Or(w.leastBase, latency), latency), min(w.leastRoundTrips, latency)
 }
 
 // recordReport takes round trips that may have queued behind the bytes in flight, in a link's buffers. So they are at
@@ -111,7 +112,8 @@ func (w *window) recordReport(b Base, inFlight int) {
 	least := time.Duration(float64(b.RoundTrips) * fewBytes / float64(max(inFlight, fewBytes)))
 	w.roundTrips = min(max(w.roundTrips, least), b.RoundTrips)
 	w.reportedBase = w.roundTrips + b.Sync
-	w.leastBase = min(w.roundTrips, b.LeastRoundTrips) + b.Sync
+	w.leastRoundTrips = min(w.roundTrips, b.LeastRoundTrips)
+	w.leastBase = w.leastRoundTrips + b.Sync
 }
 
 func (w *window) base() time.Duration { return max(w.ownBase, w.reportedBase) }

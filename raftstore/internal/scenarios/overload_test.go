@@ -224,7 +224,7 @@ func TestGoodputOfTinyWritesOnCrawlingDisks(t *testing.T) {
 
 		over := workload{warmUp: 2 * time.Second, length: 3 * time.Second, call: putNoise(l.client, 256)}
 		capacity := float64(over.loop(50).ok) / over.length.Seconds()
-		over.deadline = 400 * time.Millisecond
+		over.length, over.deadline = 10*time.Second, 400*time.Millisecond
 		l.expectGoodput("tiny writes", over.offer(5*capacity), over, capacity)
 	})
 }
