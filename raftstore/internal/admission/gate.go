@@ -46,7 +46,7 @@ type Gate struct {
 	admitted    int64         // bytes
 	silentSince time.Duration // of the pipeline's last result, or when it was last idle
 	resumedAt   time.Duration // when the last stall ended
-	isResuming  bool          // no call that was admitted since then has been delivered
+	isResuming  bool          // the pipeline has yet to show that it is back to its pace
 }
 
 // Pass is an admitted call's claim on the window.

@@ -209,6 +209,33 @@ func TestIdleGateAdmitsAnyCall(t *testing.T) {
 	})
 }
 
+// The first window takes this disk a second, which looks like an outage. The calls still have most of their time then.
+func TestFirstBurstOnASlowDiskIsShed(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l, g := startFakeLog(t, 5*time.Millisecond, 256<<10), New(8<<20)
+		ctx, cancel := context.WithTimeout(t.Context(), 4*time.Second)
+		defer cancel()
+
+		var calls sync.WaitGroup
+		var succeeded, shed atomic.Int64
+		for range 600 {
+			calls.Go(func() {
+				switch _, err := l.write(ctx, g, 4<<10); {
+				case errors.Is(err, ErrShed):
+					shed.Add(1)
+				case err == nil && ctx.Err() == nil:
+					succeeded.Add(1)
+				}
+			})
+		}
+		calls.Wait()
+
+		if succeeded.Load() < 180 || succeeded.Load()+shed.Load() < 540 {
+			t.Errorf("of 600 calls, %d have succeeded and %d were shed", succeeded.Load(), shed.Load())
+		}
+	})
+}
+
 // A server that sheds is silent for much of a call's budget, which is no outage.
 func TestRejectionFurtherOnIsNoOutage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

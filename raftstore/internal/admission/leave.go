@@ -42,6 +42,8 @@ func (g *Gate) Leave(p Pass, result Result) {
 	}
 	if p.admittedAt >= g.resumedAt {
 		g.learn(&p, s, result, now)
+	} else if now > g.resumedAt && result == Delivered { // the newer calls of its batch would seem to take no time
+		g.window.recent.seconds += s.silence.Seconds()
 	}
 	if result != Failed {
 		g.silentSince = now
@@ -87,7 +89,9 @@ func (g *Gate) learn(p *Pass, s sample, result Result, now time.Duration) {
 		return
 	}
 
-	g.isResuming = false
+	if now-g.resumedAt > g.window.target() { // a call that has slipped ahead of a full window ends no row of stalls
+		g.isResuming = false
+	}
 	g.window.recordDelivery(s)
 	if s.latency <= s.target {
 		l.punctualAt = now

@@ -73,13 +73,13 @@ func (g *Gate) isSwamped(p *Pass, now time.Duration) bool {
 	return l.isOverloaded(now) || isOld && float64(l.length)*float64(p.cost) > g.window.rate*p.budget.Seconds()
 }
 
-// isBusyWithOthers reports whether the pipeline has been at work for as long as a call has waited. Otherwise an outage,
-// such as an election, has taken the call's time.
+// isBusyWithOthers reports whether the pipeline is at work, and has been since early in a call's budget. Otherwise an
+// outage, such as an election, has taken the call's time.
 func (g *Gate) isBusyWithOthers(w *waiter, now time.Duration) bool {
 	if g.lanes[w.lane].pausedUntil > w.arrivedAt {
 		return true
 	}
 
 	hasDelivered := g.silentSince > w.arrivedAt || now-g.silentSince <= 3*g.window.latency
-	return hasDelivered && g.resumedAt <= w.arrivedAt && !g.isStalled(now)
+	return hasDelivered && g.resumedAt-w.arrivedAt <= w.budget/3 && !g.isStalled(now)
 }
