@@ -1,8 +1,10 @@
 package scenarios
 
 import (
+	"context"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -63,10 +65,19 @@ func TestSteadyArrivalsTakeTwoSyncs(t *testing.T) {
 			const syncTime = 20 * time.Millisecond
 			l.slowSyncs(syncTime)
 
-			steady := workload{warmUp: 10 * syncTime, length: 50 * syncTime, call: putNoise(l.at(at), 10)}
-			steady.deadline = syncTime * 17 / 8
-			if got := steady.offer(1000); got.failed() > got.ok/5 {
-				l.Error(got)
+			var slow atomic.Int64
+			steady := workload{length: 50 * syncTime}
+			steady.call = func(ctx context.Context, i int) error {
+				began := time.Now()
+				err := putNoise(l.at(at), 10)(ctx, i)
+				if time.Since(began) > syncTime*17/8 {
+					slow.Add(1)
+				}
+				return err
+			}
+
+			if got := steady.offer(1000); got.failed() > 0 || int(slow.Load()) > got.ok/6 {
+				l.Errorf("%v; %d took over two syncs", got, slow.Load())
 			}
 		})
 	}
