@@ -279,6 +279,7 @@ func TestClientsShareTheirServersLink(t *testing.T) {
 			}
 
 			time.Sleep(2 * over.deadline)
+			l.expectPrompt(l.client)
 			after := workload{length: 2 * time.Second, deadline: over.deadline, call: over.call}
 			if got := after.loop(1); got.failed() > 0 || got.slowest > over.deadline/4 {
 				l.Errorf("after the overload: %v", got)
