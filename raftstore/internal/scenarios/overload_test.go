@@ -11,6 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/testing/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
@@ -46,6 +47,68 @@ func TestGoodputIsFlat(t *testing.T) {
 			l.Errorf("the client has moved %d times, and the leader is %s", moves, l.follower.Stats().Leader)
 		}
 	})
+}
+
+// A commit carries no bytes during its sync or its round trip, and a short deadline leaves little time besides. The
+// bounds are those of the guide, and -v shows the shares.
+func TestGoodputWithShortDeadlines(t *testing.T) {
+	scale.Gate(t)
+	limits := map[string]func(l *overloadLab, latency time.Duration){
+		"disks": func(l *overloadLab, syncTime time.Duration) {
+			l.throttleDisks()
+			l.slowSyncs(syncTime)
+		},
+		"link": func(l *overloadLab, roundTrip time.Duration) {
+			l.linkOf(l.leader).up.rate.Store(2 * labRate)
+			for _, name := range l.cluster.Names() {
+				l.cluster.Delay(l.leader.Stats().Name, name, roundTrip/2)
+				l.cluster.Delay(name, l.leader.Stats().Name, roundTrip/2)
+			}
+		},
+	}
+
+	for name, limit := range limits {
+		for _, at := range []string{"leader", "client"} {
+			for _, latency := range []time.Duration{10 * time.Millisecond, 40 * time.Millisecond} {
+				inOverloadLab(t, fmt.Sprint(name, " at the ", at, ", ", latency), func(l *overloadLab) {
+					limit(l, latency)
+					l.expectGoodputOfShortDeadlines(l.at(at))
+				})
+			}
+		}
+	}
+}
+
+func (l *overloadLab) expectGoodputOfShortDeadlines(s store) {
+	const size = 4 << 10
+	put := putNoise(s, size)
+
+	var single time.Duration
+	for i := range 4 { // the first puts also wait for connections
+		time.Sleep(time.Second)
+		began := time.Now()
+		l.check(put(l.Context(), i))
+		single = time.Since(began)
+	}
+
+	closed := workload{warmUp: time.Second, length: 2 * time.Second, call: put}
+	capacity := float64(closed.loop(labRate/size).ok) / closed.length.Seconds()
+
+	for _, bound := range []struct {
+		puts  time.Duration
+		share float64
+	}{{5, 0.5}, {8, 0.7}} {
+		time.Sleep(5 * time.Second)
+		deadline := bound.puts * single
+		open := workload{warmUp: 2 * deadline, length: 16 * deadline, deadline: deadline, call: put}
+		got := open.offer(3 * capacity)
+
+		share := float64(got.ok) / open.length.Seconds() / capacity
+		l.Logf("%d times the latency of a put: %.0f %% of the capacity", bound.puts, 100*share)
+		if share < bound.share || got.failed()-got.shed > got.failed()/10 {
+			l.Errorf("with a deadline of %v: %v", deadline, got)
+		}
+	}
 }
 
 // No client alone fills the store, so it is the server that sheds, by the deadlines that the clients send.
@@ -256,6 +319,36 @@ func TestGoodputOfCallsThatAreCanceled(t *testing.T) {
 			l.Error(got)
 		}
 		waiting.Wait()
+	})
+}
+
+func TestCloseEndsTheWritesThatWaitInAClient(t *testing.T) {
+	inOverloadLab(t, "link", func(l *overloadLab) {
+		l.linkOf(l.client).up.rate.Store(labRate)
+		results := make([]error, 200)
+		var calls sync.WaitGroup
+		for i := range results {
+			calls.Go(func() { results[i] = putNoise(l.client, 64<<10)(l.Context(), i) })
+		}
+
+		time.Sleep(100 * time.Millisecond)
+		l.check(l.client.Close())
+		calls.Wait()
+
+		notBegun := 0
+		for _, err := range results {
+			switch {
+			case err == nil, errors.Is(err, raftstore.ErrUnknownOutcome):
+			case errors.Is(err, clusterparts.ErrClosed):
+				notBegun++
+			default:
+				l.Error(err)
+			}
+		}
+		if notBegun < len(results)*9/10 {
+			l.Errorf("only %d of %d writes were not begun", notBegun, len(results))
+		}
+		time.Sleep(time.Second) // for the connection's last write
 	})
 }
 
