@@ -121,6 +121,26 @@ func TestElectionShedsNothing(t *testing.T) {
 	}
 }
 
+// Without a quorum the window fills and calls wait until their end, as they would under overload.
+func TestOutageShedsNothing(t *testing.T) {
+	for _, name := range []string{"follower", "client"} {
+		inOverloadLab(t, name, func(l *overloadLab) {
+			l.check(putNoise(l.at(name), 0)(l.Context(), 0))
+			for _, other := range l.cluster.Names() {
+				if other != l.follower.Stats().Name {
+					l.cluster.Crash(other)
+				}
+			}
+
+			steady := workload{length: 2 * time.Second, deadline: 500 * time.Millisecond}
+			steady.call = putNoise(l.at(name), 64<<10)
+			if got := steady.offer(100); got.shed > 0 || got.noLeader < got.failed()*9/10 {
+				l.Error(got)
+			}
+		})
+	}
+}
+
 // A sync's time does not depend on its bytes here, so only the size of a burst limits the rate. One group for each
 // sync would be 8 writes.
 func TestLargeWritesShareASync(t *testing.T) {
