@@ -4,12 +4,13 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/raftstore/internal/mvcc"
+	"github.com/clusterparts/clusterparts/raftstore/internal/logstore"
 	"github.com/clusterparts/clusterparts/raftstore/internal/proposals"
 )
 
-// slowSync is the time of a sync from which the leader decides what shares one. Below it, CPU is the limit, and each
-// node gathers its own calls: see proposals.Queue.
-const slowSync = time.Millisecond
+// slowSync is the time of a sync from which the leader decides what shares one. Below it, each node gathers its own
+// calls: see proposals.Queue.
+const slowSync = logstore.SlowSync
 
 // mergeInterval is the number of batches after which one waits for callers that may not come back.
 const mergeInterval = 8

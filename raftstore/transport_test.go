@@ -123,6 +123,7 @@ func TestReplacedEntryIsNotCommittedFirst(t *testing.T) {
 		c := raftstoretest.New(t, 3)
 		old := c.Leader()
 		name := old.Stats().Name
+		c.SlowDisk(name, 5*time.Millisecond)
 		mustPut(t, ctx, old, "x", "1")
 		time.Sleep(time.Second)
 

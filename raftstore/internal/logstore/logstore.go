@@ -287,6 +287,9 @@ func (l *Store) updateSyncTime(rs []wal.Record, took time.Duration) {
 	l.leastSyncTime = least
 }
 
+// SlowSync is the SyncTime from which it pays to spend CPU on saving a sync. Below it, CPU is the limit.
+const SlowSync = time.Millisecond
+
 // SyncTime returns about what an append costs apart from its bytes.
 func (l *Store) SyncTime() time.Duration { return time.Duration(l.syncTime.Load()) }
 

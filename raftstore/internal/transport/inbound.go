@@ -8,6 +8,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/clusterparts/clusterparts/raftstore/internal/datadir"
+	"github.com/clusterparts/clusterparts/raftstore/internal/logstore"
 )
 
 var errSnapshotStalled = errors.New("transport: the leader has stopped sending its snapshot")
@@ -107,10 +108,10 @@ func (t *Transport) skipCompacted(q *raft.AppendEntriesRequest) {
 
 // commitBeforeSync tells Raft the commit index of q ahead of q's entries. Raft would sync those first, so under steady
 // writes this node's callers would learn each outcome one sync late. The notice is q without its entries, which the
-// leader could have sent too.
+// leader could have sent too. It costs Raft about ten allocations, so a fast disk goes without.
 func (t *Transport) commitBeforeSync(q *raft.AppendEntriesRequest) {
 	committed := min(q.LeaderCommitIndex, q.PrevLogEntry) // only so far does a match vouch for the log
-	if len(q.Entries) == 0 || committed <= t.raft.Load().CommitIndex() {
+	if len(q.Entries) == 0 || committed <= t.raft.Load().CommitIndex() || t.cfg.Log.SyncTime() < logstore.SlowSync {
 		return
 	}
 
