@@ -68,6 +68,17 @@ func TestHugeWriteCostsNoLock(t *testing.T) {
 	}
 }
 
+func TestSmallWriteOvertakesAHugeOneInAClientsLink(t *testing.T) {
+	inOverloadLab(t, "client", func(l *overloadLab) {
+		l.linkOf(l.client).up.rate.Store(128 << 10)
+		huge := make(chan error, 1)
+		go func() { huge <- putNoise(l.client, 1000<<10)(l.Context(), 0) }()
+
+		time.Sleep(time.Second)
+		l.check(errors.Join(putWithin(l.client, "small", time.Second), <-huge))
+	})
+}
+
 func TestGrantsStarveNoWrite(t *testing.T) {
 	scale.Gate(t)
 	inOverloadLab(t, "disks", func(l *overloadLab) {

@@ -82,6 +82,22 @@ func TestLaggingFollowerFindsNoKeyThatIsDue(t *testing.T) {
 	}
 }
 
+func TestReadWaitsForTheDeletionOfADueKey(t *testing.T) {
+	withTTLCluster(t, 3, func(c ttlCluster) {
+		leader := c.Leader()
+		c.put(leader, "k", time.Second)
+		kv, err := leader.Get(c.ctx, "k")
+		mustSucceed(c.t, err)
+
+		for _, name := range c.Names() {
+			c.SlowDisk(name, 200*time.Millisecond)
+		}
+		time.Sleep(time.Until(kv.Expires) + maxLateness)
+		c.wantGet(leader, "k", nil, raftstore.Local())
+		c.wantGet(leader, "k", raftstore.ErrNotFound)
+	})
+}
+
 func TestTTLOfAPutThatWaitsForALeader(t *testing.T) {
 	withTTLCluster(t, 3, func(c ttlCluster) {
 		s := c.Follower()
