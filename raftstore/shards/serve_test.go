@@ -101,6 +101,7 @@ func TestAStopAcknowledgesOnlyWhatEndsInHalfOfStopTimeout(t *testing.T) {
 			time.Sleep(takes)
 		}))
 		savedAt = time.Now()
+		time.Sleep(3 * time.Second) // the late requests end during the save, while the tenure lasts
 		return nil
 	}
 
