@@ -132,6 +132,23 @@ func expectStreamToLast(c *servertest.Client, least, most time.Duration, meanwhi
 	}
 }
 
+// Other programs go by a review alone, without the further check that the server makes of its own requests.
+func TestReviewRejectsARevokedToken(t *testing.T) {
+	inAccessLab(t, cluster.LocalConfig{Nodes: 1}, func(t *testing.T, l accessLab) {
+		token, err := l.Server.Token(t.Context(), apiserver.User{Name: "ann"}, time.Hour)
+		l.check(err)
+		review := `{"spec": {"token": "` + token + `"}}`
+		if a := l.Do("POST", accessTokens, review); a.At("status.user.username") != "ann" {
+			t.Errorf("before the revocation: %s", a.Body)
+		}
+
+		l.check(l.Server.Revoke(t.Context(), "ann"))
+		if a := l.Do("POST", accessTokens, review); a.At("status.authenticated") == "true" {
+			t.Errorf("after the revocation: %s", a.Body)
+		}
+	})
+}
+
 func TestAccessEndsWithItsCredential(t *testing.T) {
 	scale.Gate(t)
 
