@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/glue"
 	"github.com/clusterparts/clusterparts/internal/testing/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/raftstoretest"
@@ -157,5 +158,29 @@ func TestTakeOutlastsContention(t *testing.T) {
 
 		wantError(t, <-result, nil)
 		wantClaims(t, near, 301)
+	})
+}
+
+// Update gives up after hundreds of conflicts, unless it has a deadline.
+func TestTakeOutlastsAnUpdateThatGivesUp(t *testing.T) {
+	withStore(t, func(t *testing.T, store *raftstore.Store) {
+		hasGivenUp := false
+		update := func(f func(*raftstore.Tx) error, commit func(func(*raftstore.Tx) error) error) error {
+			if hasGivenUp {
+				return commit(f)
+			}
+
+			hasGivenUp = true
+			for range 2 {
+				_ = commit(func(tx *raftstore.Tx) error { return errors.Join(f(tx), errors.New("lost")) })
+			}
+			return raftstore.ErrConflict
+		}
+
+		cfg := service.PoolConfig{Prefixes: []netip.Prefix{netip.MustParsePrefix("10.0.0.0/24")}}
+		pool := must(glue.NewPool(hookedStore{store, update}, "/claims/", cfg))
+		_, err := pool.Take(t.Context(), "owner")
+		wantError(t, err, nil)
+		wantClaims(t, store, 1)
 	})
 }

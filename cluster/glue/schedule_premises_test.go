@@ -180,7 +180,7 @@ func TestBindingConflictsWithALatecomerThatGrows(t *testing.T) {
 func TestRoomIsKeptWhileAnOutcomeIsUnknown(t *testing.T) {
 	withStore(t, func(t *testing.T, store *raftstore.Store) {
 		b := newBatchSystem(t, store, "a")
-		b.put(batchJob{Name: "first", GPUs: 8}, batchJob{Name: "second", GPUs: 8})
+		b.put(batchJob{Name: "first", GPUs: 8})
 
 		var calls atomic.Int32
 		applied := make(chan struct{})
@@ -203,6 +203,8 @@ func TestRoomIsKeptWhileAnOutcomeIsUnknown(t *testing.T) {
 			}()
 
 			<-checked
+			b.put(batchJob{Name: "second", GPUs: 8, Priority: 1}) // it would get free room before the first
+			time.Sleep(100 * time.Millisecond)
 			return raftstore.ErrUnknownOutcome
 		}
 
