@@ -51,7 +51,8 @@ func TestCandidateResumesOnItsCommit(t *testing.T) {
 	wantCandidate(t, dir, "B=false "+run, 1, "b", "| fixture-check | failed | N | 7 |")
 	wantCandidate(t, dir, run, 0, "b", "| a | passed | N | 7 |\n| fixture-check | passed | N | 7 |\n\n2 of 2 checks")
 	wantCandidate(t, dir, run, 0, "", "2 of 2 checks have passed")
-	wantExit(t, dir, `c=$(git rev-parse HEAD); grep -cP "^$c\ta\tpassed\t\d+\t7$" .cache/candidate/$c.tsv`, 0, "1\n")
+	const record = `c=$(git rev-parse HEAD); record=.cache/candidate/$c-$(go env GOVERSION).tsv; `
+	wantExit(t, dir, record+`grep -cP "^$c\ta\tpassed\t\d+\t7$" "$record"`, 0, "1\n")
 
 	wantExit(t, dir, commitAll, 0, "")
 	wantCandidate(t, dir, run+" a", 0, "a", "| a | passed | N | |\n| fixture-check | to do | | |\n\n1 of 2 checks")

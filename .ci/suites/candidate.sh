@@ -30,7 +30,9 @@ check_start() {
 	commit=$(git rev-parse HEAD)
 
 	# The record has a line for each run of a check: commit, check, result, seconds and seed, separated by tabs.
-	record=$root/.cache/candidate/$commit.tsv
+	# A pass counts for one toolchain, since another one can change what the code and its tests do.
+	toolchain=$(go env GOVERSION)
+	record=$root/.cache/candidate/$commit-$toolchain.tsv
 }
 
 run_checks() { # NAME...
@@ -79,7 +81,7 @@ run_and_record() { # NAME
 # print_table: the last result of each check, in Markdown. It also has the seeds of all failed runs, because a pass
 # with other seeds does not make up for a failure.
 print_table() {
-	awk -F'\t' -v names="${step_names[*]}" -v commit="$commit" '
+	awk -F'\t' -v names="${step_names[*]}" -v commit="$commit with $toolchain" '
 		{ result[$2] = $3; seconds[$2] = $4 }
 		$3 == "failed" { seeds[$2] = seeds[$2] (seeds[$2] == "" ? "" : ", ") $5 }
 		END {

@@ -4,6 +4,7 @@ import (
 	"debug/buildinfo"
 	"debug/elf"
 	"flag"
+	"os"
 	"os/exec"
 	"path"
 	"path/filepath"
@@ -108,6 +109,12 @@ func TestWholeRelease(t *testing.T) {
 		checkQuickstart(t, u.goCommand("run", quickstart))
 	})
 
+	t.Run("prom from git", func(t *testing.T) {
+		u := u
+		u.t = t
+		checkProm(u)
+	})
+
 	t.Run("from archives", func(t *testing.T) { checkArchives(newUserOfArchives(t, u), out) })
 
 	// Alone, a module has the dependencies of its own go.mod, which may be older than those of the workspace.
@@ -143,7 +150,7 @@ func (u user) installAsReleased(dir string) {
 	u.goCommand("install", "-tags=grpcnotrace", "-ldflags=-s -w", modulePath(dir)+"@"+version)
 }
 
-// checkArchives installs the programs, which must equal those in the folder out, and runs the quickstart.
+// checkArchives installs the programs, which must equal those in the folder out, and runs the quickstart and prom.
 func checkArchives(u user, out string) {
 	for _, program := range programs {
 		u.installAsReleased(program)
@@ -156,6 +163,40 @@ func checkArchives(u user, out string) {
 	}
 
 	checkQuickstart(u.t, u.goCommand("run", quickstart))
+	checkProm(u)
+}
+
+const promProgram = `package main
+
+import (
+	"fmt"
+
+	"github.com/clusterparts/clusterparts/prom"
+	"github.com/prometheus/client_golang/prometheus"
+)
+
+type stats struct{ Orders uint64 }
+
+func main() {
+	registry := prometheus.NewRegistry()
+	registry.MustRegister(prom.Collector("shop", func() stats { return stats{7} }))
+	families, err := registry.Gather()
+	fmt.Println(families[0].GetName(), families[0].Metric[0].Counter.GetValue(), err)
+}
+`
+
+// checkProm runs a new module's program that imports prom.
+func checkProm(u user) {
+	u.dir = u.t.TempDir()
+	if err := os.WriteFile(filepath.Join(u.dir, "main.go"), []byte(promProgram), 0o600); err != nil {
+		u.t.Fatal(err)
+	}
+
+	u.goCommand("mod", "init", "example.com/user")
+	u.goCommand("get", modulePath("prom")+"@"+version)
+	if said := u.goCommand("run", "-mod=mod", "."); !strings.Contains(said, "shop_orders_total 7 <nil>") {
+		u.t.Errorf("the program with prom prints:\n%s", said)
+	}
 }
 
 func checkQuickstart(t *testing.T, said string) {
