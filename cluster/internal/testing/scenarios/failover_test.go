@@ -283,11 +283,23 @@ func TestPodsOfADownNodeLeaveTheirServicesBeforeTheyMove(t *testing.T) {
 			return len(targets)
 		}
 
+		// A suspicion removes the endpoints too, but only the pods' rows tell their controllers and users.
+		countReady := func() (count int) {
+			for row, err := range n.Pods.All(s.ctx) {
+				if must(row, err)(t).Value.Status.Ready {
+					count++
+				}
+			}
+			return count
+		}
+
 		s.within(time.Second, "four endpoints", func() bool { return countEndpoints() == 4 })
 		s.Partition("n4")
+		cutAt := time.Now()
 
 		// A lease and a heartbeat.
 		s.within(21*time.Second, "three endpoints", func() bool { return countEndpoints() == 3 })
+		s.within(21*time.Second-time.Since(cutAt), "three ready pods", func() bool { return countReady() == 3 })
 		s.Heal()
 		s.within(14*time.Second, "four endpoints again", func() bool { return countEndpoints() == 4 })
 		time.Sleep(time.Minute)
