@@ -182,7 +182,7 @@ func (h *Held) isKeyGone(ctx context.Context) bool {
 }
 
 func isQuorumTimeout(err error) bool {
-	if errors.Is(err, context.Canceled) || errors.Is(err, ErrDiskFull) || errors.As(err, new(notStartedError)) {
+	if errors.Is(err, context.Canceled) || errors.Is(err, ErrDiskFull) {
 		return false
 	}
 	return errors.Is(err, ErrNoLeader) || errors.Is(err, ErrUnknownOutcome)

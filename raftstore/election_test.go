@@ -415,6 +415,27 @@ func TestLeadPausesAfterItLosesItsLock(t *testing.T) {
 	})
 }
 
+// On a busy machine a call's time can be up before the call, as it can be during it.
+func TestLeadOutlastsADeadlineThatPassesBeforeACall(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, ctx context.Context) {
+		s, runs := raftstoretest.New(t, 1).Any(), 0
+		err := s.Lead(ctx, "job", nil, func(ctx context.Context, h *raftstore.Held) error {
+			ctx, cancel := context.WithTimeout(ctx, time.Second)
+			defer cancel()
+
+			runs++
+			if runs == 1 {
+				<-ctx.Done()
+			}
+			_, err := s.Put(ctx, "k", nil, raftstore.If(h.Fence()))
+			return err
+		})
+		if err != nil || runs != 2 {
+			t.Errorf("Lead has run its function %d times, and returns %v", runs, err)
+		}
+	})
+}
+
 func TestLeadersThatFailTogetherBackOffApart(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, _ context.Context) {
 		s := raftstoretest.New(t, 1).Any()

@@ -97,8 +97,8 @@ func (t holdTTL) applyToLock(ttl *time.Duration) { *ttl = time.Duration(t) }
 func HoldTTL(ttl time.Duration) HoldOption { return holdTTL(ttl) }
 
 // Lock blocks until the caller holds the named lock. If a holder dies, the next waiter takes over after about 5 s, or
-// its HoldTTL, or as soon as the holder's node is back on the same host and directory. ctx limits the call, not the
-// lifetime of the lock. Errors: the same as for [Store.Put]; while waiting for other holders, ctx's error alone.
+// its HoldTTL, or as soon as its node is back from the crash, on the same host and directory. ctx limits the call, not
+// the lifetime of the lock. Errors: the same as for [Store.Put]; while waiting for other holders, ctx's error alone.
 //
 // Each holder and waiter has a key attached to its lease: name, '/' and the lease ID in 16 hexadecimal digits. The
 // oldest key holds the lock. Other keys with that prefix are ignored, so a lock's name may be a prefix of other keys or
