@@ -174,6 +174,20 @@ func TestPodThatFillsTheDiskIsEvictedAndHeldBack(t *testing.T) {
 	}
 }
 
+// The disk has room here, so nothing but the eviction itself removes the files.
+func TestEvictionForALimitNeedsNoMajority(t *testing.T) {
+	onSmallMachines(t, 3, func(s *simulation, n *cluster.Node, _ *smallMachines) {
+		s.rollOut(n, "default/a", workload.Set{Replicas: 1, Pod: workload.Pod{Limits: limitedTo(64 << 10)}})
+		r := s.runs()[0]
+		s.Partition(r.Status.Node)
+		check(t, os.WriteFile(filepath.Join(r.Dir, "cache"), make([]byte, 128<<10), 0o600))
+		s.within(limitTime, "its files are gone", func() bool {
+			_, err := os.Stat(r.Dir)
+			return err != nil && len(s.runs()) == 0
+		})
+	})
+}
+
 func TestEvictionNeedsNoMajority(t *testing.T) {
 	onSmallMachines(t, 3, func(s *simulation, n *cluster.Node, _ *smallMachines) {
 		s.rollOut(n, "default/a", workload.Set{Replicas: 1})
