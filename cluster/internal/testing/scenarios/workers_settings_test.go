@@ -286,7 +286,7 @@ func TestAWorkerInheritsExternalIPsOnlyIfItAsksAndHasNone(t *testing.T) {
 func TestNoWorkerIsHarmedWhileRestartedServersTakeThemBack(t *testing.T) {
 	scale.Gate(t)
 
-	const workers, shortFailover = 36, 3 * time.Second
+	const workers, shortFailover = 60, 3 * time.Second
 	rate := 0
 	node := cluster.Config{Failover: shortFailover, Tune: func(p *cluster.Parts) { p.Workers.ConnectRate = rate }}
 
@@ -325,7 +325,7 @@ func TestNoWorkerIsHarmedWhileRestartedServersTakeThemBack(t *testing.T) {
 		}
 
 		queue, found := lastWaiting.Sub(began), time.Since(lastWaiting)
-		if queue < 3*shortFailover || found > 2*shortFailover {
+		if queue < 5*shortFailover || found > 2*shortFailover {
 			t.Errorf("the queue has lasted %v, and the dead worker is found %v later", queue, found)
 		}
 
