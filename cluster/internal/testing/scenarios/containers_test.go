@@ -113,12 +113,17 @@ func TestContainersStartAndStopInOrder(t *testing.T) {
 		s.within(time.Minute, "it is gone", func() bool { return s.countPods(n) == 0 })
 
 		var order []string
+		times := map[string]string{}
 		for _, line := range strings.Fields(j.String()) {
-			order = append(order, strings.Split(line, "@")[0])
+			event, at, _ := strings.Cut(line, "@")
+			order, times[event] = append(order, event), at
 		}
 
 		if got, want := strings.Join(order, " "), "+init +init +side +main post pre -main -side"; got != want {
 			t.Errorf("%s\nwant %s", &j, want)
+		}
+		if times["-side"] == times["-main"] {
+			t.Errorf("the sidecar has not waited for the second in which main ends: %s", &j)
 		}
 	})
 }
