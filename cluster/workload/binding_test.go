@@ -55,6 +55,21 @@ func TestClaimWaitsForItsVolumeOrClass(t *testing.T) {
 	}
 }
 
+func TestClaimThatNamesABoundVolumeDoesNotGetIt(t *testing.T) {
+	inUpgradeLab(t, "named", manifestPrefix, func(l *upgradeLab) {
+		l.leadWith(FromManifest)
+		l.check(l.PersistentVolumes.Put(l.Context(), "v", PersistentVolume{Size: 1, Path: "/v"}))
+		l.check(l.Claims.Put(l.Context(), "default/first", Claim{Volume: "v"}))
+		time.Sleep(time.Minute) // for the binder
+
+		l.check(l.Pods.Put(l.Context(), "default/p", Pod{Claims: []string{"a"}}))
+		l.check(l.Claims.Put(l.Context(), "default/a", Claim{Volume: "v"}))
+		if s := l.placeUserOfClaim(); s.Volume != "" || !strings.Contains(s.Message, "default/first") {
+			l.Errorf("the second claim has %+v", s)
+		}
+	})
+}
+
 func TestClaimWithoutAClassGetsNoVolumeOfNoClass(t *testing.T) {
 	for name, c := range map[string]struct {
 		claim    Claim
