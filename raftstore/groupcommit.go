@@ -3,8 +3,8 @@ package raftstore
 import (
 	"time"
 
-	"github.com/clusterparts/clusterparts/raftstore/internal/mvcc"
 	"github.com/clusterparts/clusterparts/raftstore/internal/logstore"
+	"github.com/clusterparts/clusterparts/raftstore/internal/mvcc"
 	"github.com/clusterparts/clusterparts/raftstore/internal/proposals"
 )
 
