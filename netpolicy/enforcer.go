@@ -159,6 +159,7 @@ type Enforcer struct {
 	closed        bool
 	policies      *Policies // the desired policies, without pins and names
 	isPartial     bool      // policies may have only a part of a revision; see followUntilError
+	wholeSeq      uint64    // the desiredSeq from which commits have the rest of that revision
 	pins          map[string]pinnedPod
 	names         domainCache
 	applied       *Policies    // policies with pins and names, as last committed
@@ -327,12 +328,16 @@ func (e *Enforcer) applyPolicies(ctx context.Context, p *Policies, isPartial boo
 	}
 
 	e.mu.Lock()
+	wasPartial := e.isPartial
 	e.policies, e.isPartial = p, isPartial
 	e.releasePins()
 
 	e.inputsChanged = true
 	e.desiredSeq++
 	seq := e.desiredSeq
+	if wasPartial {
+		e.wholeSeq = seq
+	}
 	e.mu.Unlock()
 
 	return e.enforceUpTo(ctx, seq)

@@ -153,16 +153,18 @@ func (e *Enforcer) judgeFlows(ctx context.Context, isBackground bool) error {
 
 	e.mu.Lock()
 	p, pending := e.applied, &e.flowWork
+	isWhole := !e.isPartial && e.appliedSeq >= e.wholeSeq
+	j := e.newJudgeLocked() // now, since the next commit may be half of a revision
 	w := flowWork{inherited: pending.inherited}
 	if isBackground { // pruning lists all flows, and no caller needs it
 		w.needsPrune, pending.needsPrune = pending.needsPrune, false
 	}
-	if !e.isPartial && (isBackground || pending.isUrgent || len(w.inherited) > 0) {
+	if isWhole && (isBackground || pending.isUrgent || len(w.inherited) > 0) {
 		w.all, w.ends, w.isUrgent = pending.all, pending.ends, pending.isUrgent
 		pending.all, pending.ends, pending.isUrgent = false, nil, false
 	}
 	pending.inherited = nil
-	if !e.isPartial && pending.needsListing() {
+	if isWhole && pending.needsListing() {
 		e.cuts.wakeUp()
 	}
 	e.mu.Unlock()
@@ -173,7 +175,7 @@ func (e *Enforcer) judgeFlows(ctx context.Context, isBackground bool) error {
 
 	var err error
 	if w.needsListing() {
-		err = e.cutForbiddenFlows(ctx, &w)
+		err = e.cutForbiddenFlows(ctx, j, &w)
 	}
 	if err == nil { // only now, so that no inherited flow is revived
 		err = e.reviveChangedFlows(ctx)
@@ -208,8 +210,7 @@ func (e *Enforcer) newJudgeLocked() *flowJudge {
 
 // cutForbiddenFlows lists the flows of w, deletes the inherited ones, and judges the others. The caller holds
 // e.cuts.lock.
-func (e *Enforcer) cutForbiddenFlows(ctx context.Context, w *flowWork) error {
-	j := e.newJudge()
+func (e *Enforcer) cutForbiddenFlows(ctx context.Context, j *flowJudge, w *flowWork) error {
 	var inherited []conntrack.Flow
 	suspects := map[conntrack.Tuple]conntrack.Flow{}
 	err := e.visitFlows(ctx, w, func(f conntrack.Flow) {

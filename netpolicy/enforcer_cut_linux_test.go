@@ -347,6 +347,45 @@ func TestChurnReadsNoFlows(t *testing.T) {
 	}
 }
 
+// The background may judge while the rest of a revision waits for its commit.
+func TestHalfOfARevisionCutsNothingUntilTheRestIsCommitted(t *testing.T) {
+	scale.Gate(t)
+	t.Parallel()
+	s, ctx := newSite(t), t.Context()
+	allow := onlyFrom(t, "web", "ok")
+	allow.Ingress[0].Ports = nil
+	tr := trackAll(t, siteWorld(sitePod(0, "web"), sitePod(1, "ok")), Objects{})
+	s.must(tr.Sync(1))
+
+	e := openEnforcer(t, Config{NetNS: s.router.Path()})
+	s.must(e.Apply(ctx, tr.Policies()))
+	s.connectPods(1, 0)
+
+	s.must(tr.SetPolicy(onlyFrom(t, "web", "no")))
+	s.must(e.applyPolicies(ctx, tr.Policies(), true))
+	must(t, tr.SetPolicy(allow), tr.Sync(2))
+
+	s.must(e.owner.Lock(ctx))
+	committed := make(chan error, 1)
+	go func() { committed <- e.applyPolicies(ctx, tr.Policies(), false) }()
+	awaitStats(t, e, func(Stats) bool {
+		e.mu.Lock()
+		defer e.mu.Unlock()
+		return !e.isPartial
+	})
+
+	// A cut would wait for the table's lock.
+	briefly, cancel := context.WithTimeout(ctx, 20*time.Second)
+	defer cancel()
+	judged := e.judgeFlows(briefly, true)
+	e.owner.Unlock()
+
+	must(t, judged, <-committed)
+	if n := e.Stats().Cut; n != 0 {
+		t.Errorf("%d flows were cut", n)
+	}
+}
+
 // Half of a revision cuts nothing, but a change that no Sync follows does.
 func TestFollowCutsAtTheEndOfARevision(t *testing.T) {
 	scale.Gate(t)
