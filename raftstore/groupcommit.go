@@ -8,10 +8,6 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/internal/proposals"
 )
 
-// slowSync is the time of a sync from which the leader decides what shares one. Below it, each node gathers its own
-// calls: see proposals.Queue.
-const slowSync = logstore.SlowSync
-
 // mergeInterval is the number of batches after which one waits for callers that may not come back.
 const mergeInterval = 8
 
@@ -48,7 +44,7 @@ func (p *proposer) runAppendLoop() {
 
 		ops := c.submitBatch()
 		sync := p.node.logs.SyncTime()
-		if sync < slowSync {
+		if sync < logstore.SlowSync { // each node gathers its own calls then: see proposals.Queue
 			continue
 		}
 

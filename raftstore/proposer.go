@@ -12,6 +12,7 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/internal/acl"
 	"github.com/clusterparts/clusterparts/raftstore/internal/admission"
 	"github.com/clusterparts/clusterparts/raftstore/internal/datadir"
+	"github.com/clusterparts/clusterparts/raftstore/internal/logstore"
 	"github.com/clusterparts/clusterparts/raftstore/internal/mvcc"
 	"github.com/clusterparts/clusterparts/raftstore/internal/proposals"
 	"github.com/clusterparts/clusterparts/raftstore/internal/rpc"
@@ -275,7 +276,7 @@ func (p *proposer) forwardGroup(leader datadir.NodeID, seq uint64, group []byte)
 // noteQueued is called when the leader has queued a group. On a slow disk the leader gathers the calls, and a node that
 // held its next ones back would make them miss a sync. This node's disk stands for the leader's.
 func (p *proposer) noteQueued(seq uint64) {
-	if p.node.logs.SyncTime() >= slowSync {
+	if p.node.logs.SyncTime() >= logstore.SlowSync {
 		p.queue.StopGatheringBehind(seq)
 	}
 }

@@ -8,7 +8,7 @@ import (
 )
 
 // Nearly all manifests are plain JSON: no fractions, no duplicates, and few escapes. This file decodes and encodes such
-// documents about twice as fast as the general code, and leaves all other documents and all faults to that code.
+// documents faster than the general code, and leaves all other documents and all faults to that code.
 
 const maxPlainDepth = 100
 

@@ -143,7 +143,7 @@ func TestReviewRejectsARevokedToken(t *testing.T) {
 		}
 
 		l.check(l.Server.Revoke(t.Context(), "ann"))
-		if a := l.Do("POST", accessTokens, review); a.At("status.authenticated") == "true" {
+		if a := l.Do("POST", accessTokens, review); a.Code != 201 || a.At("status.authenticated") == "true" {
 			t.Errorf("after the revocation: %s", a.Body)
 		}
 	})
