@@ -281,6 +281,7 @@ var alertCases = []struct {
 	}},
 	{"watcher behind the history", []string{"RaftstoreListsRepeated"}, func(m *monitored) {
 		m.start(1, func(c *raftstore.Config) { c.HistoryBytes = 64 << 10 })
+		time.Sleep(time.Second) // the limit takes effect a few log entries after the election
 		m.run(18, func() {
 			m.put(100 << 10)
 			for _, err := range m.Any().History(m.t.Context(), raftstore.Range{}, 1) {
