@@ -36,6 +36,8 @@ type upstreamConn struct {
 	used          bool // it has carried a query
 	replied       bool // it has carried a reply
 	awaitingReply bool // a query was sent since the last reply
+
+	awaitedSince time.Duration // when the first such query was written; only for TCP
 }
 
 func newUpstreamConn(conn net.Conn) *upstreamConn {

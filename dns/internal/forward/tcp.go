@@ -15,18 +15,21 @@ import (
 // established.
 const tcpIdleTimeout = 5 * time.Second
 
+// tcpDrainTime is how long before that timeout a silent connection takes no further query. It exceeds the longest short
+// wait, so the timeout cuts no query short, and never looks like a closed port.
+const tcpDrainTime = 500 * time.Millisecond
+
 // forcedTCPClients is the most connections to one upstream with Config.ForceTCP. Many servers answer the queries of a
 // connection in order, so on a single connection one slow name would delay all others.
 const forcedTCPClients = 8
 
-// tcpClient manages one TCP connection to an upstream. It connects on demand, pipelines queries (RFC 7766, section
-// 6.2.1), and has a writer and a reader goroutine.
+// tcpClient sends on one TCP connection to an upstream. It connects on demand, pipelines queries (RFC 7766, section
+// 6.2.1), and has a goroutine that writes, and one for each connection that reads.
 type tcpClient struct {
 	f     *Forwarder
 	up    *upstream
 	queue chan *exchange
-	conns chan *upstreamConn // passes new connections from the writer to the reader
-	tls   *tlsClient         // nil: plain TCP
+	tls   *tlsClient // nil: plain TCP
 
 	outstanding int // number of its exchanges that are not done; the Forwarder's lock guards it
 }
@@ -58,12 +61,11 @@ func (x *exchange) assignTCP(s *tcpClient) {
 }
 
 func (f *Forwarder) startTCPClient(u *upstream) *tcpClient {
-	s := &tcpClient{f: f, up: u, queue: make(chan *exchange, f.cfg.MaxInFlight), conns: make(chan *upstreamConn)}
+	s := &tcpClient{f: f, up: u, queue: make(chan *exchange, f.cfg.MaxInFlight)}
 	if f.cfg.TLS != nil {
 		s.tls = f.newTLSClient(u)
 	}
 	f.work.Go(s.runTCPWriter)
-	f.work.Go(s.runTCPReader)
 	return s
 }
 
@@ -106,25 +108,23 @@ func (s *tcpClient) dialUpstream() *upstreamConn {
 	}
 
 	extendIdleDeadline(uc)
-	select {
-	case s.conns <- uc:
-		return uc
-	case <-s.up.ctx.Done():
-		s.f.closeUpstreamConn(uc)
-		return nil
-	}
+	s.f.work.Go(func() { s.runTCPReader(uc) })
+	return uc
 }
 
 // writeQuery sends x on uc, unless x is already done. It returns false if a new connection is needed.
 func (s *tcpClient) writeQuery(uc *upstreamConn, x *exchange) bool {
 	s.f.mu.Lock()
-	if _, ok := s.f.conns[uc]; x.done || !ok || !uc.registerExchange(x) {
+	now := s.f.sinceStart()
+	if _, ok := s.f.conns[uc]; x.done || !ok || uc.isDraining(now) || !uc.registerExchange(x) {
 		defer s.f.mu.Unlock()
 		return x.done
 	}
 
 	first := !uc.awaitingReply
-	uc.awaitingReply = true
+	if first {
+		uc.awaitingReply, uc.awaitedSince = true, now
+	}
 	s.f.mu.Unlock()
 
 	if first {
@@ -140,21 +140,19 @@ func (s *tcpClient) writeQuery(uc *upstreamConn, x *exchange) bool {
 	return true
 }
 
+// isDraining reports whether uc is about to time out for lack of a reply. The caller holds the lock.
+func (uc *upstreamConn) isDraining(now time.Duration) bool {
+	return uc.awaitingReply && now >= uc.awaitedSince+tcpIdleTimeout-tcpDrainTime
+}
+
 func extendIdleDeadline(uc *upstreamConn) {
 	uc.conn.SetReadDeadline(time.Now().Add(tcpIdleTimeout)) //nolint:errcheck // Read reports the error
 }
 
-func (s *tcpClient) runTCPReader() {
-	for {
-		select {
-		case <-s.up.ctx.Done():
-			return
-		case uc := <-s.conns:
-			timedOut := errors.Is(s.readTCPReplies(uc), os.ErrDeadlineExceeded)
-			for _, x := range s.f.closeUpstreamConn(uc) {
-				s.resendOrFail(x, timedOut)
-			}
-		}
+func (s *tcpClient) runTCPReader(uc *upstreamConn) {
+	timedOut := errors.Is(s.readTCPReplies(uc), os.ErrDeadlineExceeded)
+	for _, x := range s.f.closeUpstreamConn(uc) {
+		s.resendOrFail(x, timedOut)
 	}
 }
 
