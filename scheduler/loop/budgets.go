@@ -35,6 +35,7 @@ type disruption struct {
 type charge struct {
 	*disruption
 	isUpdated  bool // the budget has had a value since the last call was checked, or may need none
+	isListed   bool // a value has listed the pod, which has ended the charge
 	isExpiring bool
 }
 
@@ -85,7 +86,8 @@ func (l *loop) onBudgetSet(v budgetValue) error {
 	// A value reflects the pods that it lists. The rest of its fall stands for as many other evictions.
 	before := len(account.charges)
 	account.charges = slices.DeleteFunc(account.charges, func(c *charge) bool {
-		return slices.Contains(b.Disrupted, c.pod.Name)
+		c.isListed = slices.Contains(b.Disrupted, c.pod.Name)
+		return c.isListed
 	})
 	listed := before - len(account.charges)
 	account.falls += max(int(account.observed.Allowed-b.Allowed)-listed, 0)
@@ -247,13 +249,14 @@ func (l *loop) settleDisruption(d *disruption) {
 		return
 	}
 
-	// The State keeps a victim's charge until the budget is set again.
+	// The State keeps a victim's charge until the budget is set again. A repeated call charges it anew, also after the
+	// budget has listed the pod.
 	_, isVictim := l.victims[d.pod]
 	if !isVictim && !d.isCalling && d.doubtedBy == nil {
 		delete(l.disruptions, d.pod)
 	}
 	for key, c := range d.charges {
-		if !isVictim || c.isUpdated {
+		if !isVictim || c.isUpdated || c.isListed {
 			l.settleBudget(key)
 		}
 	}
