@@ -31,7 +31,7 @@ type gangEviction struct {
 	unfitAt uint64           // the loop's disturbances when the gang was last known to be beyond completion
 
 	calls       int       // of Evict, under way
-	hasBegun    bool      // a member is gone
+	hasBegun    bool      // a member is gone, after a call of Evict
 	unsureUntil time.Time // until then, the watch may show that a failed call has evicted its member
 }
 
@@ -71,12 +71,15 @@ func (l *loop) setVictim(ref, preemptor scheduler.PodRef, gang *gangEviction) {
 
 // noteDeparture records that the watch has shown a pod leave its node, or only finish. The caller holds mu.
 func (l *loop) noteDeparture(ref scheduler.PodRef, mayBeEvicted bool) {
-	if d := l.disruptions[ref]; d != nil {
+	d := l.disruptions[ref]
+	if d != nil {
 		delete(l.disruptions, ref)
 		d.isCalling, d.isStored, d.hasLeft = false, true, true
 		l.settleDisruption(d)
 	}
-	if gang := l.victims[ref].gang; gang != nil && mayBeEvicted {
+
+	// Without a call of Evict, somebody else has removed the member. That is no reason to exceed a budget for the rest.
+	if gang := l.victims[ref].gang; gang != nil && mayBeEvicted && d != nil {
 		gang.hasBegun = true
 	}
 	delete(l.victims, ref)
