@@ -4,11 +4,11 @@
 borrow() { define "$1-$2" ".ci/nightly $1 $2" .ci/nightly "$1" "$2"; }
 
 # The checks run one after the other. Those that mostly wait have deadlines on the real clock, which they could miss
-# beside a compiler. The quick ones and the gate come first, to show a bad commit early.
+# beside a compiler. The quick ones come first, and then those that fail most often, to show a bad commit early.
 borrow release vulnerabilities
 borrow release counts
-borrow release gate
 define seeds 'fresh seeds for what has changed since the last release, for about 15 minutes' fresh_seeds "$base" 900
+borrow release gate
 borrow kubernetes conformance
 borrow kubernetes workload
 borrow kubernetes validation
