@@ -132,7 +132,12 @@ func (s *State) countOutranking(d *Diagnosis, priority int32, limit int) int {
 // countPlaceable returns how many more pods like the diagnosed one are worth an attempt, up to limit.
 func (s *State) countPlaceable(d *Diagnosis, limit int) (n int) {
 	defer s.rollbackTo(s.savepoint())
-	for tmpl := s.refreshTemplate(d.template); n < limit && s.eng.ExceededQuota(tmpl) == ""; n++ {
+	for tmpl := s.refreshTemplate(d.template); n < limit; n++ {
+		// The quota counts only for pods that wait for it. Others may be nominated, and so be in its total already.
+		if d.quotaNamespace != "" && s.eng.ExceededQuota(tmpl) != "" {
+			break
+		}
+
 		// Most waiting pods still fit nowhere. To find that out, SelectNode may need a class for each.
 		if n == 0 && d.quotaNamespace == "" && !s.eng.FitsSomewhere(tmpl) {
 			break
