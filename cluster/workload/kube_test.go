@@ -9,6 +9,7 @@ import (
 	"os"
 	"reflect"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -44,8 +45,8 @@ type kubeStep struct {
 //	bench/peers/build kube && bench/.peers/kube workloads 240 1 |
 //		gzip -9n >cluster/workload/testdata/kube-1.37.0.jsonl.gz
 //
-// The default scale takes the first 80, and kube-1.37.0-pinned.jsonl.gz, which has the scenario of seed 143002418, and
-// thirteen with Jobs whose pods are deleted and evicted. The nightly run makes fresh ones, in the file
+// The default scale takes the first 80, and kube-1.37.0-pinned.jsonl.gz, which has the seeds 143002418 and 1830894195,
+// and thirteen with Jobs whose pods are deleted and evicted. The nightly run makes fresh ones, in the file
 // that CLUSTERPARTS_KUBE names.
 //
 // The intended differences are kept out. A StatefulSet's
@@ -158,7 +159,8 @@ func (k *kubeReplay) playStep(step kubeStep) {
 
 	for _, pod := range step.To {
 		k.makeHappen(step.Event, pod)
-		if kind := k.mainSet().Set.Kind; kind == Deployment || kind == StatefulSet {
+		kind := k.mainSet().Set.Kind
+		if kind == Deployment || kind == StatefulSet && !k.endsSurplusPod(step, pod) {
 			// Their controllers got them one by one.
 			k.planToRest()
 		}
@@ -167,6 +169,15 @@ func (k *kubeReplay) playStep(step kubeStep) {
 	k.planToRest()
 	k.noteNewTemplate(before)
 	k.passTimeUntil(k.now.Add(5 * time.Second))
+}
+
+// endsSurplusPod reports whether a step ends a pod outside of a StatefulSet's ordinals. Kubernetes' controller then
+// waits for the garbage collector, which runs only after all events of the step.
+func (k *kubeReplay) endsSurplusPod(step kubeStep, pod string) bool {
+	set := k.mainSet()
+	ordinal, _ := strconv.Atoi(strings.Fields(pod)[0])
+	isSurplus := ordinal < set.Set.FirstOrdinal || ordinal >= set.Set.FirstOrdinal+set.Status.Replicas
+	return isSurplus && (step.Event == "fail" || step.Event == "succeed")
 }
 
 // noteNewTemplate is for a step that has come to rest, and gets the status before the step.
