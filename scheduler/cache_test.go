@@ -427,7 +427,7 @@ func TestSpecWithoutPodsOutlivesNoCounter(t *testing.T) {
 	gone := apart("gone", "db")
 	why := s.Explain(gone)
 	must(t, s.DeletePod(gone.String()))
-	why.isOutdated(0, true)
+	why.isOutdated(&queuedPod{}, true)
 	for i := range 200 {
 		must(t, s.DeletePod(apart("other", fmt.Sprint("app", i)).String()))
 	}

@@ -60,16 +60,17 @@ func (c Change) countHelped(g *unschedulableGroup, improved []*engine.Node, wake
 		return waiting
 	}
 
+	first := g.pods.items[0]
 	n := countRoom(d, improved, waiting+wakeups)
 	if d.dependsOnPods {
 		// Most changes concern only their own nodes, and then need no search of the cluster.
 		if n > 0 || c.clusterChanged || c.counters != 0 {
-			n = s.countPlaceable(d, waiting+wakeups)
+			n = s.countPlaceable(d, first, waiting+wakeups)
 		}
 		n = max(n-wakeups, 0) // pods woken earlier will use part of the room
 	}
 	if n < waiting {
-		n = max(n, s.countOutranking(d, g.pods.items[0].priority, waiting))
+		n = max(n, s.countOutranking(d, first, waiting))
 	}
 	if n >= waiting || d.preemption == "" {
 		return n
@@ -105,7 +106,7 @@ func (c Change) opensOtherNodes(d *Diagnosis) bool {
 
 // isOutdated reports whether a pod that has just failed is worth another attempt, because of the other pods of its plan
 // or, with hasChanged, a change during the attempt.
-func (d *Diagnosis) isOutdated(priority int32, hasChanged bool) bool {
+func (d *Diagnosis) isOutdated(e *queuedPod, hasChanged bool) bool {
 	s := d.state
 	if s == nil {
 		return hasChanged
@@ -113,31 +114,33 @@ func (d *Diagnosis) isOutdated(priority int32, hasChanged bool) bool {
 
 	s.lockForSimulation()
 	defer s.endSimulation()
-	return (hasChanged || d.dependsOnPods) && s.countPlaceable(d, 1) > 0 || s.countOutranking(d, priority, 1) > 0 ||
+	return (hasChanged || d.dependsOnPods) && s.countPlaceable(d, e, 1) > 0 || s.countOutranking(d, e, 1) > 0 ||
 		hasChanged && d.preemption != "" && s.countPreemptionCandidates(d, nil, true, 1) > 0
 }
 
 // countOutranking is countPlaceable for pods that may also take the room that is reserved for nominated pods below
 // their priority. It returns 0 if there is no such room.
-func (s *State) countOutranking(d *Diagnosis, priority int32, limit int) int {
-	if s.eng.LowestNominee() >= priority {
+func (s *State) countOutranking(d *Diagnosis, first *queuedPod, limit int) int {
+	if s.eng.LowestNominee() >= first.priority {
 		return 0
 	}
 
 	defer s.rollbackTo(s.savepoint())
-	s.clearNominationsBelow(priority)
-	return s.countPlaceable(d, limit)
+	s.clearNominationsBelow(first.priority)
+	return s.countPlaceable(d, first, limit)
 }
 
-// countPlaceable returns how many more pods like the diagnosed one are worth an attempt, up to limit.
-func (s *State) countPlaceable(d *Diagnosis, limit int) (n int) {
+// countPlaceable returns how many more pods like the diagnosed one are worth an attempt, up to limit. first is
+// the one that would be tried first.
+func (s *State) countPlaceable(d *Diagnosis, first *queuedPod, limit int) (n int) {
 	defer s.rollbackTo(s.savepoint())
-	for tmpl := s.refreshTemplate(d.template); n < limit; n++ {
-		// The quota counts only for pods that wait for it. Others may be nominated, and so be in its total already.
-		if d.quotaNamespace != "" && s.eng.ExceededQuota(tmpl) != "" {
-			break
-		}
 
+	// Its own nomination would use up its quota, and tie it to a domain by its affinity to itself.
+	if p := s.lookupPod(first.ref); p != nil {
+		s.assumeNotNominated(p)
+	}
+
+	for tmpl := s.refreshTemplate(d.template); n < limit && s.eng.ExceededQuota(tmpl) == ""; n++ {
 		// Most waiting pods still fit nowhere. To find that out, SelectNode may need a class for each.
 		if n == 0 && d.quotaNamespace == "" && !s.eng.FitsSomewhere(tmpl) {
 			break

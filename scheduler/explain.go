@@ -65,6 +65,7 @@ type groupKey struct {
 	shortage       string     // set if only a change of that gang can help; see explainShortGang
 	unfit          *unfitGang // set if the gang's failure holds for further members
 	quotaNamespace string     // set if that namespace's quota is exhausted
+	isNominated    bool       // each has a reservation, which a plan for that pod leaves out
 	dependsOnPods  bool       // feasibility depends on pods on other nodes
 	preemption     Preemption // set if preemption was tried and found no victims
 	preemptsInTurn bool       // with preemption: its spread lets only a few replicas preempt at a time

@@ -130,6 +130,7 @@ func (s *sharedState) planPod(plan *Plan, p *engine.Pod, tmpl engine.Template, n
 	if opts.Preempt != "" {
 		s.planPreemption(plan, p, opts.Preempt, volumes, &why)
 	}
+	why.isNominated = s.isNominated(p)
 	plan.Unplaced[podRefOf(p)] = why
 }
 

@@ -225,7 +225,7 @@ func (q *Queue) Failed(ref PodRef, why Diagnosis, now time.Time) {
 	}
 
 	// With a feasible node, only the order of events has kept it out.
-	missed := e.updatedInFlight || why.Feasible > 0 || why.isOutdated(e.priority, q.eventSeq > e.poppedAtEvent)
+	missed := e.updatedInFlight || why.Feasible > 0 || why.isOutdated(e, q.eventSeq > e.poppedAtEvent)
 	if e.diagnosis.groupKey != why.groupKey { // its wakeup was meant for its old group
 		q.passWakeupOn(e)
 	}
