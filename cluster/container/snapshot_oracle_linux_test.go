@@ -52,7 +52,6 @@ func (m *machine) compareGenerations(random *rand.Rand, count int) {
 
 		m.exec(pod, randomChanges(random))
 		tree.changeAttributes(random)
-		tree.separateLinksLeftBehind()
 		want = tree.describe()
 		name = m.snapshot(pod, "saved/tree:1")
 		m.ok(m.Pods.Delete(m.ctx(), "default/"+pod))
@@ -132,37 +131,6 @@ func (c containerTree) changeAttributes(random *rand.Rand) {
 
 		return err
 	}))
-}
-
-// separateLinksLeftBehind copies up each name of an unchanged file that also has a name in a renamed directory. The
-// guide says that a snapshot may separate those, which overlayfs does only at their first change.
-func (c containerTree) separateLinksLeftBehind() {
-	hasMoved, leftBehind := map[[2]uint64]bool{}, map[string][2]uint64{}
-	check(filepath.Walk(c.dir, func(path string, info fs.FileInfo, err error) error {
-		switch name := path[len(c.dir):]; {
-		case err != nil || !info.Mode().IsRegular():
-		case c.isInRenamedDirectory(name):
-			hasMoved[c.inodeOf(name)] = true
-		default:
-			leftBehind[path] = c.inodeOf(name)
-		}
-		return err
-	}))
-
-	for path, inode := range leftBehind {
-		if hasMoved[inode] {
-			check(os.Chmod(path, must(os.Lstat(path)).Mode()))
-		}
-	}
-}
-
-func (c containerTree) isInRenamedDirectory(name string) bool {
-	for dir := filepath.Dir(name); dir != "/"; dir = filepath.Dir(dir) {
-		if _, err := unix.Lgetxattr(c.upper+dir, "trusted.overlay.redirect", nil); err == nil {
-			return true
-		}
-	}
-	return false
 }
 
 // describe returns a line for each name but those of sockets.
